@@ -1,4 +1,4 @@
-"""Client channel over one or more addresses."""
+"""The gRPC client channel, which spreads calls over the replicas (instances) of one service."""
 
 import asyncio
 import ipaddress
@@ -46,20 +46,25 @@ def connect(
     is_source: bool = False,
     authority: str | None = None,
 ) -> Channel:
-    """A channel to one address, or to several replicas of one service.
+    """Returns a channel to one address, or to several replicas of one service.
 
-    Connects on the first call. Close it, or use it as an async context manager.
+    The channel connects on its first call. Close it, or use it as an async context manager.
 
     Args:
         target: `host:port`, several of them separated by commas, or a list.
-        settings: None takes the defaults.
-        witness: for the metadata service; lets it notice that its database has lost commits.
-        identity: presented with every call; None takes `ClusterIdentity.current`.
-        is_source: this is the process's own metadata service, from which it learns the identity. A witness implies it.
-        authority: the target for which `replicas_of` returned this address. The server's certificate has that name.
+        settings: None means the default settings.
+        witness: Only for a channel to the metadata service. The witness sends the newest database
+            position that this process has seen, so that the service notices if its database has
+            lost commits.
+        identity: The cluster identity that every call presents. None means
+            `ClusterIdentity.current()`.
+        is_source: Whether the target is the process's own metadata service, from which the process
+            learns the cluster identity. Passing a witness implies this.
+        authority: If `target` is an address that `replicas_of` returned, the name that was
+            resolved. The server's certificate has that name.
 
     Raises:
-        InvalidConfigurationError: a TLS file cannot be read, or the files do not match.
+        InvalidConfigurationError: A TLS file cannot be read, or the files do not match.
     """
     texts = target.split(",") if isinstance(target, str) else target
     targets = list(dict.fromkeys(_bracketed(text.strip()) for text in texts if text.strip()))
@@ -74,7 +79,10 @@ def connect(
 
 
 def _bracketed(target: str) -> str:
-    """Adds the brackets that `$(POD_IP):7800` lacks in a pod with an IPv6 address."""
+    """Returns the target with brackets around its host if the host is a bare IPv6 address.
+
+    In a pod with an IPv6 address, `$(POD_IP):7800` expands to a target without the brackets.
+    """
     host, _, port = target.rpartition(":")
     try:
         ipaddress.IPv6Address(host)
@@ -92,6 +100,9 @@ def check_credentials(settings: GrpcClientSettings) -> None:
 
 class Channel(grpc.aio.Channel):
     """A channel whose calls have deadlines, retries, traces and the errors of `aquifer_core`.
+
+    The channel has one *endpoint* (an address with its connection) for each replica of the service.
+    Its `Resolver` finds the endpoints in DNS, and its `Monitor` probes their health.
 
     Use it with a client of `aquifer_client`, or with a generated stub::
 
@@ -120,11 +131,11 @@ class Channel(grpc.aio.Channel):
         self._resolver = Resolver(
             targets, settings, partial(_raw_channel, settings), peers.zone, authority
         )
-        self._private = settings.model_copy(update={"private_connection": True})
+        self._private_connection_settings = settings.model_copy(update={"private_connection": True})
         self._monitor = Monitor(
             self._resolver,
             peers,
-            partial(_raw_channel, self._private),
+            partial(_raw_channel, self._private_connection_settings),
             patience_s=settings.connect_timeout_s,
         )
         self._endpoints = self._resolver.endpoints
@@ -141,15 +152,15 @@ class Channel(grpc.aio.Channel):
         await self._monitor.close(grace)
 
     def address_for(self, affinity: bytes) -> str:
-        """Returns the address that a call with this key would try first now."""
+        """Returns the address that a call with this affinity key would currently try first."""
         return self._endpoints.order(affinity)[0].target
 
     def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
-        """State of the first address."""
+        """Returns the connectivity state of the first address."""
         return next(iter(self._endpoints)).channel.get_state(try_to_connect)
 
     async def wait_for_state_change(self, last_observed_state: grpc.ChannelConnectivity) -> None:
-        """Waits for the first address."""
+        """Waits until the connectivity state of the first address changes."""
         await next(iter(self._endpoints)).channel.wait_for_state_change(last_observed_state)
 
     async def channel_ready(self) -> None:
@@ -171,27 +182,29 @@ class Channel(grpc.aio.Channel):
                 await asyncio.gather(*waits, return_exceptions=True)
 
     async def until_connected(self) -> None:
-        """Waits up to 3 s for a connection; for calls that cannot be retried.
+        """Waits up to 3 s for a connection. Use it before a call that cannot be retried.
 
-        A call made during the reconnect backoff fails even if the server has recovered.
+        A call made during gRPC's reconnect backoff fails even if the server has recovered.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(_CONNECTED_S):
                 await self.channel_ready()
 
     async def zones(self) -> list[str]:
-        """Probes every replica now, and returns the zone of each that works. It is empty for one without a zone."""
+        """Probes every replica, and returns one zone for each working replica ("" if it has none)."""
         await self._resolver.refresh()
         check = partial(probe, deadline_s=self._settings.connect_timeout_s, may_be_starting=True)
-        found = await asyncio.gather(*(check(own.channel, own.target) for own in self._endpoints))
-        return [probed.zone or "" for probed in found if probed.health is Health.WORKING]
+        results = await asyncio.gather(
+            *(check(endpoint.channel, endpoint.target) for endpoint in self._endpoints)
+        )
+        return [probed.zone or "" for probed in results if probed.health is Health.WORKING]
 
     def call_blocking(self, method: str, request: bytes, deadline_s: float) -> bytes:
-        """Makes a unary call from another thread, on a connection of its own, while the event loop
-        may be blocked.
+        """Makes a blocking unary call, and returns the serialized response.
 
-        Each replica gets one attempt with this deadline, the healthiest first. The response's
-        database position is not recorded.
+        Call it from another thread. It uses a connection of its own, so it works while the event
+        loop is blocked. Each replica gets one attempt of `deadline_s`, the healthiest replica
+        first. The response's database position is not recorded.
 
         Raises:
             UnavailableError: Every attempt has failed.
@@ -200,7 +213,10 @@ class Channel(grpc.aio.Channel):
         headers = [*self._membership.headers(), *([self._token.header()] if self._token else ())]
         with CallRecord(method) as record:
             for endpoint in self._endpoints.order(method.encode()):
-                target, options = endpoint.target, _options(self._private, endpoint.authority)
+                target, options = (
+                    endpoint.target,
+                    _options(self._private_connection_settings, endpoint.authority),
+                )
                 record.attempting(target)
                 if settings.tls is None:
                     channel = grpc.insecure_channel(target, options)
@@ -233,7 +249,8 @@ class Channel(grpc.aio.Channel):
     def _method(
         self, shape: str, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Method:
-        request, _, response = shape.partition("_")
+        """Returns the stub method for an RPC. `shape` names gRPC's factory, such as `unary_stream`."""
+        request_kind, _, response_kind = shape.partition("_")
         return Method(
             name=method,
             bind=lambda channel: getattr(channel, shape)(method, *args, **kwargs),
@@ -241,13 +258,14 @@ class Channel(grpc.aio.Channel):
             policy=self._policy,
             token=self._token,
             default_deadline_s=self._settings.deadline_s,
-            request_streaming=request == "stream",
-            response_streaming=response == "stream",
+            request_streaming=request_kind == "stream",
+            response_streaming=response_kind == "stream",
             membership=self._membership,
         )
 
 
 def _token_file(settings: GrpcClientSettings) -> TokenFile | None:
+    """Returns the reader of the configured token file, or None. Refuses a token without TLS."""
     if settings.token_file is None:
         return None
     if settings.tls is None:
@@ -260,6 +278,7 @@ def _token_file(settings: GrpcClientSettings) -> TokenFile | None:
 def _raw_channel(
     settings: GrpcClientSettings, target: str, authority: str | None
 ) -> grpc.aio.Channel:
+    """Opens a grpc.aio channel to one target. With TLS, the channel picks up renewed certificates."""
     options = _options(settings, authority)
     if settings.tls is None:
         return grpc.aio.insecure_channel(target, options=options)
@@ -270,6 +289,10 @@ def _raw_channel(
 
 
 def _options(settings: GrpcClientSettings, authority: str | None) -> list[tuple[str, Any]]:
+    """Returns gRPC's channel arguments for one connection.
+
+    `authority` is the `host:port` from which the connection's address was resolved, if any.
+    """
     options: list[tuple[str, Any]] = [
         ("grpc.max_receive_message_length", settings.max_message_bytes),
         ("grpc.max_send_message_length", settings.max_message_bytes),
@@ -280,7 +303,7 @@ def _options(settings: GrpcClientSettings, authority: str | None) -> list[tuple[
         ("grpc.min_reconnect_backoff_ms", int(settings.connect_timeout_s * 1000)),
         ("grpc.initial_reconnect_backoff_ms", int(settings.reconnect_backoff_min_s * 1000)),
         ("grpc.max_reconnect_backoff_ms", int(settings.reconnect_backoff_max_s * 1000)),
-        # Retries at two levels multiply; ours honour RetryInfo.
+        # gRPC's retries would multiply with this package's own, which honour RetryInfo.
         ("grpc.enable_retries", 0),
         ("grpc.primary_user_agent", f"{LEVEL_USER_AGENT} {previous_release.USER_AGENT}"),
         ("grpc.use_local_subchannel_pool", int(settings.private_connection)),
@@ -288,7 +311,8 @@ def _options(settings: GrpcClientSettings, authority: str | None) -> list[tuple[
     if settings.tls is not None and settings.tls.server_name is not None:
         options.append(("grpc.ssl_target_name_override", settings.tls.server_name))
     if authority is not None:
-        # `no_proxy` and certificates list the name, not its addresses.
+        # `no_proxy` and certificates list the DNS name, not its addresses. A connection to an
+        # address therefore skips the proxy and presents the name.
         options.append(("grpc.enable_http_proxy", 0))
         if settings.tls is None:
             options.append(("grpc.default_authority", authority))

@@ -1,4 +1,9 @@
-"""Reassembles cluster changes that were split to fit gRPC's message size limit."""
+"""Reassembles changes of the cluster metadata that were split to fit gRPC's message size limit.
+
+A *change* is one snapshot or delta of a watch. It arrives in *parts*, all but the last of which
+have `continues` set. A part that is itself too large arrives as *fragments* of its serialized
+bytes.
+"""
 
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
@@ -14,7 +19,11 @@ from aquifer_rpc.convert.cluster import topic_from_pb, update_from_pb
 def watch_request(
     from_version: int = 0, *, with_hidden: bool = False
 ) -> pb.WatchClusterMetadataRequest:
-    """The request for a watch that is read with `whole_changes`. Its deltas may have partial topics."""
+    """Returns the request for a watch whose responses are read with `whole_changes`.
+
+    The watch's deltas may have partial topics, which list only the partitions that changed.
+    `with_hidden` also asks for the topics in the trash.
+    """
     return pb.WatchClusterMetadataRequest(
         from_version=from_version,
         accepts_parts=True,
@@ -27,9 +36,9 @@ def watch_request(
 async def decoded_update(
     change: pb.WatchClusterMetadataResponse, on_step: Callable[[], None] | None = None
 ) -> ClusterUpdate:
-    """Converts a whole change with pauses, because 100,000 partitions take a second.
+    """Converts a reassembled change to a `ClusterUpdate`, yielding to the event loop in between.
 
-    `on_step` is called as it proceeds.
+    The conversion of 100,000 partitions takes a second. `on_step` is called for each topic.
     """
 
     def convert(topic: pb.Topic) -> TopicInfo:
@@ -45,10 +54,11 @@ async def whole_changes(
     parts: AsyncGenerator[pb.WatchClusterMetadataResponse],
     on_part: Callable[[], None] | None = None,
 ) -> AsyncGenerator[pb.WatchClusterMetadataResponse]:
-    """Reassembles multi-part changes from a `watch_request`. Closing it closes the watch.
+    """Yields whole changes from the responses to a `watch_request`.
 
-    An incomplete change is dropped if the stream fails; the caller resumes from the previous
-    version. `on_part` is called for each part that does not end its change.
+    Closing this generator closes the watch. If the stream fails, an incomplete change is dropped,
+    and the caller resumes from the previous version. `on_part` is called for each part that does
+    not end its change.
     """
     whole: pb.WatchClusterMetadataResponse | None = None
     fragments: list[bytes] = []
@@ -59,6 +69,7 @@ async def whole_changes(
             elif fragment := part.fragment:
                 fragments.append(fragment)
             else:
+                # Any fragments since the last ordinary part form one serialized part together.
                 whole.MergeFromString(b"".join(fragments))
                 fragments.clear()
                 whole.MergeFrom(part)
@@ -70,6 +81,11 @@ async def whole_changes(
 
 
 def _joined(whole: pb.WatchClusterMetadataResponse) -> pb.WatchClusterMetadataResponse:
+    """Finishes a change that was merged from several parts, by joining the pieces of split topics.
+
+    `continues` is still set on such a change from its first part. A change that came in one part is
+    returned as it is.
+    """
     if whole.continues:
         whole.continues = False
         change = whole.snapshot if whole.HasField("snapshot") else whole.delta

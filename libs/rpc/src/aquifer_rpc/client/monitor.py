@@ -1,5 +1,9 @@
-"""Probes a channel's replicas in the background, and takes calls away from those that would hold
-them.
+"""Probes a channel's replicas in the background, and cancels calls that would hang at a bad replica.
+
+A *replica* is an instance of a service, an *endpoint* is its address and connection, and a *probe*
+is one gRPC health check. A replica is *silent* if a probe gets neither an answer nor an error, and
+*troubled* if it reports that it cannot use a dependency. *Patience* is the time that a replica has
+to answer a probe.
 
 gRPC's own means do not suffice. Its keepalive cannot be faster than a server permits, and is
 answered by a process that has lost its back end. Its health checking belongs to balancers that know
@@ -40,9 +44,10 @@ _PROBE_DEADLINE_S: Final = 600.0
 class Monitor:
     """Keeps the health of a channel's endpoints current, from the first call until `close`.
 
-    Replicas that have rivals are probed every three seconds, and every second while they keep a
-    call waiting or are avoided. A sole replica is probed only while a call has been open for long,
-    or after a failure, so a channel to one costs nothing while it is idle or its calls are short.
+    If the channel has several replicas, each is probed every three seconds, and every second while
+    it keeps a call waiting or is avoided after a failure. A sole replica is probed only while a
+    call has been open for long, or after a failure, so its channel costs nothing while it is idle
+    or its calls are short.
     """
 
     def __init__(
@@ -53,8 +58,12 @@ class Monitor:
         *,
         patience_s: float,
     ) -> None:
-        """`reconnect` opens a connection that no other channel shares, and `patience_s` is the time
-        to answer a probe.
+        """Creates a monitor for the resolver's endpoints.
+
+        Args:
+            peers: The process-wide record of unreachable replicas, which this monitor updates.
+            reconnect: Opens a connection that no other channel shares.
+            patience_s: The time that a replica has to answer a probe.
         """
         self.resolver = resolver
         self._endpoints = resolver.endpoints
@@ -63,31 +72,38 @@ class Monitor:
         self._patience_s = patience_s
         self._service = ""
         self._tasks = TaskOwner(lambda error: logger.error("probe_crashed", exc_info=error))
-        self._lost: set[Endpoint] = set()
+        self._unreachable: set[Endpoint] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._first_probes_until_s: float | None = None
 
     def calling(self, method: str) -> None:
-        """Notes that a call is starting, by its full method name."""
+        """Notes that a call is starting, and makes sure that the background probing runs.
+
+        `method` is a full name such as `/aquifer.storage.v1...`, which tells the service's name.
+        """
         if not self._service and method.startswith("/aquifer."):
             self._service = method.split(".")[1]
         self._schedule()
 
     async def prepare(self, remaining_s: float | None) -> None:
-        """Looks names up if that is due.
+        """Prepares for a call's attempt by refreshing the DNS names, if a lookup is due.
 
-        A channel's first calls also wait for its first probes, for half their time at most.
+        On a channel with several endpoints, the earliest calls also wait for the first probes, for
+        at most half of `remaining_s`.
         """
         await self.resolver.refresh(remaining_s)
         if self._first_probes_until_s is None:
-            self._first_probes_until_s = -inf
+            self._first_probes_until_s = -inf  # By default, no call waits for probes.
             if len(self._endpoints) > 1 and not self.resolver.is_closed:
                 self._first_probes_until_s = time.monotonic() + self._patience_s
+                # An empty context keeps the probes out of this call's trace.
                 contextvars.Context().run(self._examine_due)
         if (wait_s := self._first_probes_until_s - time.monotonic()) > 0:
-            unknown = (endpoint for endpoint in self._endpoints if endpoint.probed_s == -inf)
-            if first := [endpoint.examination for endpoint in unknown if endpoint.examination]:
-                await asyncio.wait(first, timeout=min(wait_s, (remaining_s or inf) / 2))
+            unprobed = (endpoint for endpoint in self._endpoints if endpoint.probed_s == -inf)
+            if first_probes := [
+                endpoint.examination for endpoint in unprobed if endpoint.examination
+            ]:
+                await asyncio.wait(first_probes, timeout=min(wait_s, (remaining_s or inf) / 2))
 
     def failed(self, endpoint: Endpoint, health: Health, cause: str) -> None:
         """Avoids an endpoint because of a call's failure, until a probe succeeds."""
@@ -103,7 +119,7 @@ class Monitor:
         try:
             await self._tasks.close()
         finally:
-            for key in (self, *self._lost):
+            for key in (self, *self._unreachable):
                 self._peers.forget(key)
             await self.resolver.close(grace_s)
 
@@ -113,107 +129,135 @@ class Monitor:
             self._timer = loop.call_later(_TICK_S, self._tick, context=contextvars.Context())
 
     def _tick(self) -> None:
+        """Starts the lookups and probes that are due, and acts on the endpoints' health.
+
+        The ticks stop when there is only one endpoint, and it is idle and not avoided. The next
+        call or failure restarts them.
+        """
         self._timer = None
         watched = self.resolver.in_use()
-        if len(watched) > 1 or any(
+        needs_probing = len(watched) > 1 or any(
             endpoint.in_flight or endpoint.is_avoided for endpoint in watched
-        ):
+        )
+        if needs_probing:
             # This comes first, so that an exception does not end the ticks.
             self._schedule()
             self.resolver.look_up_if_due()
             self._examine_due()
-        self._draw_consequences()
+        self._act_on_health()
 
     def _examine_due(self) -> None:
         now_s, watched = time.monotonic(), self.resolver.in_use()
         for endpoint in watched:
-            if endpoint.examination is None and _is_due(endpoint, now_s, len(watched) > 1):
+            if endpoint.examination is None and _is_probe_due(endpoint, now_s, len(watched) > 1):
                 endpoint.examination = self._tasks.start(self._examine(endpoint))
 
     async def _examine(self, endpoint: Endpoint) -> None:
-        """Probes an endpoint on its connection and, if that leads nowhere, on a new one."""
+        """Probes an endpoint and records its health. Tries a new connection if the probe is unanswered.
+
+        An endpoint that seems silent but then answers gets twice the patience in later probes,
+        through its `slowness`. The extra patience ends `_SLOW_FOR_S` after the last late answer.
+        """
         begun_s = time.monotonic()
         if begun_s - endpoint.slow_s > _SLOW_FOR_S:
             endpoint.slowness = 1
         patience_s = self._patience_s * endpoint.slowness
         was_silent = endpoint.health is Health.SILENT
-        asked = self._probe(endpoint, endpoint.channel)
+        probe_task = self._probe(endpoint, endpoint.channel)
         try:
-            await _wait(min(_TICK_S, patience_s), asked)
-            if not asked.done():
-                await self._wait_while_alive(endpoint, asked, patience_s, was_silent=was_silent)
-            if not asked.done():
+            await _wait(min(_TICK_S, patience_s), probe_task)
+            if not probe_task.done():
+                await self._wait_while_alive(
+                    endpoint, probe_task, patience_s, was_silent=was_silent
+                )
+            if not probe_task.done():
                 self._record(endpoint, Probed(Health.SILENT, f"no answer for {patience_s:g} s"))
-                await self._try_new_connection(endpoint, asked, patience_s)
-                if not was_silent and endpoint.health < Health.REFUSING:
-                    # A busy host, or a proxy that has swallowed an upload, must not lose its calls again and again.
+                await self._try_new_connection(endpoint, probe_task, patience_s)
+                was_only_slow = not was_silent and endpoint.health < Health.REFUSING
+                if was_only_slow:
+                    # Otherwise the calls to a busy host, or through a proxy that has buffered an
+                    # upload, would be cancelled again and again.
                     endpoint.slowness = min(2 * endpoint.slowness, _MAX_SLOWNESS)
             else:
-                self._record(endpoint, asked.result())
-                if not asked.result().is_answer and is_name(endpoint.target):
+                self._record(endpoint, probe_task.result())
+                if not probe_task.result().is_answer and is_name(endpoint.target):
                     # gRPC would wait up to two minutes before it looks the name up again.
-                    await self._try_new_connection(endpoint, asked, patience_s)
-            if endpoint.health < Health.REFUSING and time.monotonic() - begun_s > self._patience_s:
+                    await self._try_new_connection(endpoint, probe_task, patience_s)
+            has_answered_late = (
+                endpoint.health < Health.REFUSING and time.monotonic() - begun_s > self._patience_s
+            )
+            if has_answered_late:
                 endpoint.slow_s = time.monotonic()
         finally:
-            asked.cancel()
+            probe_task.cancel()
             endpoint.probed_s = time.monotonic()
             endpoint.examination = None
 
     async def _wait_while_alive(
         self,
         endpoint: Endpoint,
-        asked: asyncio.Task[Probed],
+        probe_task: asyncio.Task[Probed],
         patience_s: float,
         *,
         was_silent: bool,
     ) -> None:
-        """Waits for the rest of the patience, and beyond it while responses arrive or bytes move.
+        """Waits for a probe until the patience runs out, and beyond that while the endpoint seems alive.
 
-        Meanwhile it repeats the probe. A server that hears nothing sends a ping, which would time
-        out behind its own data.
+        The endpoint seems alive while it responds to other calls or bytes move on its connection.
+        In that case a further probe is sent at every second tick, because a server that hears
+        nothing sends a ping, which would time out behind the server's own data.
+
+        The caller has already waited for one tick. An endpoint that `was_silent` gets no more
+        patience, and its bytes are not watched.
         """
-        traffic, repeats = Traffic(endpoint.target), []
-        left_s = 0.0 if was_silent else patience_s - _TICK_S
-        finding = None if was_silent else self._tasks.start(traffic.find())
+        traffic, repeated_probes = Traffic(endpoint.target), []
+        patience_left_s = 0.0 if was_silent else patience_s - _TICK_S
+        connection_search = None if was_silent else self._tasks.start(traffic.find())
         try:
             for tick in count():
                 is_heard = endpoint.heard_s > time.monotonic() - patience_s
                 is_alive = traffic.is_moving(patience_s) or is_heard
-                if asked.done() or not (is_alive or left_s > 0):
+                if probe_task.done() or not (is_alive or patience_left_s > 0):
                     return
                 if is_alive and tick % 2:
-                    repeats.append(self._probe(endpoint, endpoint.channel))
-                await _wait(min(left_s, _TICK_S) if left_s > 0 else _TICK_S, asked)
-                left_s -= _TICK_S
+                    repeated_probes.append(self._probe(endpoint, endpoint.channel))
+                await _wait(
+                    min(patience_left_s, _TICK_S) if patience_left_s > 0 else _TICK_S, probe_task
+                )
+                patience_left_s -= _TICK_S
         finally:
-            if finding is not None:
-                finding.cancel()
-            if not asked.done():  # gRPC's servers answer some cancellations with a ping.
-                for repeat in repeats:
+            if connection_search is not None:
+                connection_search.cancel()
+            if not probe_task.done():  # gRPC's servers answer some cancellations with a ping.
+                for repeat in repeated_probes:
                     repeat.cancel()
 
     async def _try_new_connection(
-        self, endpoint: Endpoint, asked: asyncio.Task[Probed], patience_s: float
+        self, endpoint: Endpoint, old_probe: asyncio.Task[Probed], patience_s: float
     ) -> None:
-        """Replaces the endpoint's connection if only a new one is answered, as when a firewall has
-        forgotten the old one.
+        """Probes the endpoint on a new connection, and switches to that if only it gets an answer.
+
+        That happens when a firewall has forgotten the old connection, for example. `old_probe` is
+        the unanswered probe on the old connection. A switch cancels the calls in flight. If the old
+        probe has ended with an error and calls are in flight, the old connection is kept.
         """
         spare = self._reconnect(endpoint.target, endpoint.authority)
-        again = self._probe(endpoint, spare)
+        new_probe = self._probe(endpoint, spare)
         try:
-            await _wait(2 * patience_s, *(task for task in (asked, again) if not task.done()))
-            # A server that was only blocked answers both, in either order.
-            await _wait(patience_s / 2, asked)
-            if _is_answered(asked):
-                self._record(endpoint, asked.result())
-            elif _is_answered(again) and not (asked.done() and endpoint.in_flight):
+            await _wait(
+                2 * patience_s, *(task for task in (old_probe, new_probe) if not task.done())
+            )
+            # A server that was only blocked answers both probes, in either order.
+            await _wait(patience_s / 2, old_probe)
+            if _is_answered(old_probe):
+                self._record(endpoint, old_probe.result())
+            elif _is_answered(new_probe) and not (old_probe.done() and endpoint.in_flight):
                 logger.info("connection_replaced", address=endpoint.target)
                 endpoint.channel, spare = spare, endpoint.channel
                 endpoint.abandon_calls()
-                self._record(endpoint, again.result())
+                self._record(endpoint, new_probe.result())
         finally:
-            again.cancel()
+            new_probe.cancel()
             await spare.close()
 
     def _probe(self, endpoint: Endpoint, channel: grpc.aio.Channel) -> asyncio.Task[Probed]:
@@ -223,6 +267,7 @@ class Monitor:
         )
 
     def _record(self, endpoint: Endpoint, probed: Probed) -> None:
+        """Applies a probe's result to the endpoint's health and to the list of unreachable peers."""
         if probed.zone is not None:
             endpoint.zone = probed.zone
         if probed.cause == SLOW_WRITES:
@@ -232,46 +277,54 @@ class Monitor:
         else:
             self._endpoints.mark_down(endpoint, probed.health, probed.cause)
         if probed.is_answer:
-            self._lost.discard(endpoint)
+            self._unreachable.discard(endpoint)
             self._peers.forget(endpoint)
         elif self._service:
-            self._lost.add(endpoint)
+            self._unreachable.add(endpoint)
             self._peers.lost(endpoint, self._service, endpoint.target, probed.cause)
-        self._draw_consequences()
+        self._act_on_health()
 
-    def _draw_consequences(self) -> None:
-        """Takes calls away from silent and troubled replicas if another serves, and tells `Peers`
-        what is out of reach.
+    def _act_on_health(self) -> None:
+        """Cancels calls that would hang, and updates the process's record of unusable services.
+
+        Calls to silent and troubled replicas are cancelled only if another replica can serve them.
+        The service is reported as unusable while all of its replicas are unreachable or troubled.
         """
-        if self._endpoints.best_health <= Health.DOUBTFUL:
+        has_usable_replica = self._endpoints.best_health <= Health.DOUBTFUL
+        if has_usable_replica:
             for endpoint in self.resolver.in_use():
                 if endpoint.holds_calls and not self._shares_stall(endpoint):
                     endpoint.abandon_calls()
-        for retired in self._lost.difference(self._endpoints):
-            self._lost.remove(retired)
+        for retired in self._unreachable.difference(self._endpoints):
+            self._unreachable.remove(retired)
             self._peers.forget(retired)
-        if all(each in self._lost or each.health is Health.TROUBLED for each in self._endpoints):
+        if all(
+            each in self._unreachable or each.health is Health.TROUBLED for each in self._endpoints
+        ):
             self._peers.lost_all(self, self._service)
         else:
             self._peers.forget(self)
 
     def _shares_stall(self, endpoint: Endpoint) -> bool:
-        """Whether writes were overdue on another replica too.
+        """Whether the endpoint's only trouble is overdue writes, and another replica recently had them too.
 
-        The store is then slow, and an idle replica only seems better.
+        In that case the object store is slow, and an idle replica only seems better.
         """
         since_s = time.monotonic() - _SLOW_FOR_S
         stalled = (other for other in self._endpoints if other.stalled_s > since_s)
         return endpoint.cause == SLOW_WRITES and any(other is not endpoint for other in stalled)
 
 
-def _is_due(endpoint: Endpoint, now_s: float, has_rivals: bool) -> bool:
-    age_s, waited_s = now_s - endpoint.probed_s, now_s - endpoint.awaited_since_s
+def _is_probe_due(endpoint: Endpoint, now_s: float, has_others: bool) -> bool:
+    """Whether it is time to probe the endpoint again. `has_others` says that it is not the only one."""
+    since_probe_s, oldest_call_age_s = now_s - endpoint.probed_s, now_s - endpoint.awaited_since_s
     if endpoint.is_avoided:
-        return age_s >= _URGENT_INTERVAL_S
-    if has_rivals:
-        return age_s >= (_URGENT_INTERVAL_S if waited_s >= _TICK_S else _CALM_INTERVAL_S)
-    return min(age_s, waited_s) >= _SOLE_INTERVAL_S
+        return since_probe_s >= _URGENT_INTERVAL_S
+    if has_others:
+        return since_probe_s >= (
+            _URGENT_INTERVAL_S if oldest_call_age_s >= _TICK_S else _CALM_INTERVAL_S
+        )
+    return min(since_probe_s, oldest_call_age_s) >= _SOLE_INTERVAL_S
 
 
 def _is_answered(task: asyncio.Task[Probed]) -> bool:
@@ -279,9 +332,10 @@ def _is_answered(task: asyncio.Task[Probed]) -> bool:
 
 
 async def _wait(limit_s: float, *tasks: asyncio.Task[Probed]) -> None:
-    """Waits for any of the tasks.
+    """Waits until any of the tasks is done, for at most `limit_s`.
 
-    It counts steps instead of time, so that a pause of this process is not blamed on its peer.
+    The wait is counted in short steps instead of elapsed time, so that a pause of this process is
+    not blamed on its peer.
     """
     steps = ceil(2 * limit_s / _TICK_S)
     for _ in range(steps):

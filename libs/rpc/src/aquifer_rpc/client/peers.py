@@ -1,4 +1,7 @@
-"""What the channels of one process know together: its zone, and the replicas that it cannot reach."""
+"""State that all channels of a process share: the process's zone, and the replicas that it cannot reach.
+
+A replica here is one instance of a service.
+"""
 
 import time
 from collections.abc import Callable
@@ -38,24 +41,29 @@ class Peers:
         self._unusable: dict[object, str] = {}
 
     def unreachable(self, min_s: float = 0.0) -> list[UnreachablePeer]:
-        """Returns each replica that has been unreachable for at least `min_s`, in the order of
-        services and addresses.
+        """Returns the replicas that have been unreachable for at least `min_s`, by service and address.
+
+        A replica that several channels have reported appears once, with its earliest report.
         """
-        latest_s = time.monotonic() - min_s
+        cutoff_s = time.monotonic() - min_s
         oldest: dict[tuple[str, str], UnreachablePeer] = {}
         for peer in self._unreachable.values():
-            if peer.since_s <= latest_s:
+            if peer.since_s <= cutoff_s:
                 oldest.setdefault((peer.service, peer.address), peer)
         return sorted(oldest.values())
 
     def outage(self, service: str) -> str | None:
-        """Says so if a channel finds every replica of the service unreachable or troubled; otherwise returns None."""
+        """Returns a message if a channel finds all of the service's replicas unreachable or troubled, else None."""
         if service in self._unusable.values():
             return f"no replica of the {service} service is usable"
         return None
 
     def stalls(self, *services: str) -> dict[str, Callable[[], str | None]]:
-        """Returns the `stalls` by which a server tells its callers to prefer a replica that can use these services."""
+        """Returns one outage check per service, by name, for a server's `stalls` argument.
+
+        The server reports an outage in its health checks, so that its callers prefer a replica that
+        can still use these services.
+        """
         return {f"{service} service": partial(self.outage, service) for service in services}
 
     def lost_all(self, channel: object, service: str) -> None:

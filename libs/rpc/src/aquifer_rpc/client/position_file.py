@@ -1,4 +1,7 @@
-"""The file in which a process keeps its database position."""
+"""The file in which a process keeps the newest database position that it has seen.
+
+The file has one line: the position and its CRC-32.
+"""
 
 import os
 import zlib
@@ -15,18 +18,26 @@ _LINE_BYTES: Final = 62
 
 
 def read_position(directory: Path) -> DatabasePosition | None:
-    """Reads a directory's position, or returns None if the file is missing, unreadable or corrupt. Blocks."""
+    """Returns the position in a directory's file, or None if that is missing, unreadable or corrupt.
+
+    This function blocks.
+    """
     try:
         with (directory / POSITION_FILE).open("rb") as file:
             line = file.read(_LINE_BYTES)
     except OSError:
         return None
     position = DatabasePosition.parse(line.partition(b" ")[0].decode(errors="replace"))
+    # Encoding the position again verifies the line's checksum.
     return position if position is not None and line == _line(position) else None
 
 
 def write_position(directory: Path, position: DatabasePosition) -> None:
-    """Overwrites the file's one sector in place. It then survives the process, but not yet a power failure. Blocks."""
+    """Overwrites the file in place; its line fits in one disk sector. This function blocks.
+
+    The position then survives a crash of the process, but not a power failure until
+    `flush_position`.
+    """
     descriptor = os.open(f"{directory}/{POSITION_FILE}", os.O_WRONLY | os.O_CREAT, 0o644)
     try:
         os.write(descriptor, _line(position))

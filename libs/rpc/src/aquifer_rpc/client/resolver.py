@@ -27,6 +27,13 @@ _RETRY_S: Final = 1.0
 
 @dataclass(slots=True, kw_only=True)
 class _Name:
+    """A target whose host is a DNS name, and the result of its last lookup.
+
+    Attributes:
+        server: The name server that the target specifies, if any.
+        is_failing: Whether the last lookup failed.
+    """
+
     target: str
     host: str
     port: str
@@ -36,11 +43,12 @@ class _Name:
 
 
 class Resolver:
-    """Makes each address of a name an endpoint, so that calls are spread and affinity holds per
-    replica.
+    """Makes each address of a DNS name an endpoint, so that calls are spread and affinity holds per replica.
 
     A name that has never had several addresses is left to gRPC, which may reach it through a proxy.
-    Calls and the `Monitor` trigger the lookups. A failed lookup keeps the last addresses.
+    Calls and the `Monitor` trigger the lookups. A failed lookup keeps the last addresses. An
+    endpoint whose address has left its name is *retired*: it gets no new calls, and is closed once
+    it is idle.
     """
 
     def __init__(
@@ -51,14 +59,18 @@ class Resolver:
         zone: str = "",
         authority: str | None = None,
     ) -> None:
-        """`open_channel` takes a target and, if that is a resolved address, the `host:port` it came from."""
+        """Creates one endpoint for each target, without looking anything up.
+
+        `open_channel` takes a target and, if the target is a resolved address, the `host:port` that
+        it came from.
+        """
         self._settings = settings
         self._open = open_channel
         self._by_target = {target: [self._endpoint(target, authority)] for target in targets}
         self._names = [name for name in map(_parse, targets) if name and settings.round_robin]
         self._retired: list[Endpoint] = []
         self._lookup: asyncio.Task[None] | None = None
-        self._started_s = self._wait_until_s = float("-inf")
+        self._lookup_started_s = self._wait_until_s = float("-inf")
         self.is_closed = False
         self.endpoints = Endpoints(self._current(), down_s=settings.down_s, zone=zone)
 
@@ -67,22 +79,33 @@ class Resolver:
         return [*self.endpoints, *(endpoint for endpoint in self._retired if endpoint.in_flight)]
 
     def look_up_if_due(self) -> None:
-        """Starts a lookup in the background, unless the last one is recent or still runs."""
+        """Starts a DNS lookup in the background, unless the last one is recent or still runs.
+
+        Lookups are more frequent while an endpoint is avoided after a failure.
+        """
         if not self._names or self.is_closed or (self._lookup and not self._lookup.done()):
             return
         now_s, interval_s = time.monotonic(), self._settings.dns_refresh_s
-        age_s = now_s - self._started_s
+        age_s = now_s - self._lookup_started_s
         has_failed = any(endpoint.is_avoided for endpoint in self.endpoints)
         if age_s < (min(interval_s, _RETRY_S) if has_failed else interval_s):
             return
-        # A name server that is silent must not hold up the calls to known addresses.
-        if age_s > 2 * interval_s and not any(name.is_failing for name in self._names):
+        # Calls wait for the lookup only if the addresses are stale and the last lookup worked. A
+        # name server that is silent must not hold up the calls to known addresses.
+        calls_should_wait = age_s > 2 * interval_s and not any(
+            name.is_failing for name in self._names
+        )
+        if calls_should_wait:
             self._wait_until_s = now_s + self._settings.connect_timeout_s
-        self._started_s = now_s
+        self._lookup_started_s = now_s
         self._lookup = asyncio.create_task(self._update_all(), context=contextvars.Context())
 
     async def refresh(self, remaining_s: float | None = None) -> None:
-        """Starts a lookup if one is due. Waits for it, briefly, only on first use and after an idle period."""
+        """Starts a DNS lookup if one is due, and waits for it only on first use or after an idle period.
+
+        The wait is brief, and takes at most half of `remaining_s`, the time until the call's
+        deadline.
+        """
         self.look_up_if_due()
         if self._lookup is None or self._lookup.done():
             return
@@ -93,7 +116,7 @@ class Resolver:
             await asyncio.wait([self._lookup], timeout=wait_s)
 
     async def close(self, grace: float | None) -> None:
-        """Stop looking up and close every connection."""
+        """Stops the lookups and closes every connection."""
         self.is_closed = True
         if self._lookup is not None:
             self._lookup.cancel()
@@ -103,6 +126,7 @@ class Resolver:
         )
 
     async def _update_all(self) -> None:
+        """Closes the retired endpoints that are idle, and looks up every name."""
         for endpoint in list(self._retired):
             if not endpoint.in_flight and endpoint.examination is None:
                 await endpoint.channel.close()
@@ -110,6 +134,10 @@ class Resolver:
         await asyncio.gather(*map(self._update, self._names))
 
     async def _update(self, name: _Name) -> None:
+        """Looks up one name, and replaces its endpoints if its addresses have changed.
+
+        An address that is still there keeps its endpoint. The other endpoints are retired.
+        """
         try:
             async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
                 addresses = await _addresses(name)
@@ -118,21 +146,25 @@ class Resolver:
                 logger.warning("dns_lookup_failed", target=name.target, error=repr(error))
             name.is_failing = True
             return
-        is_first = not name.addresses and not name.is_failing
+        is_first_lookup = not name.addresses and not name.is_failing
         previous, name.addresses, name.is_failing = name.addresses, addresses, False
-        if addresses == previous or (is_first and len(addresses) == 1):
+        if addresses == previous or (is_first_lookup and len(addresses) == 1):
             return
-        old = {endpoint.target: endpoint for endpoint in self._by_target[name.target]}
-        if len(addresses) == 1 and name.target in old:
-            new = [self._endpoint(name.target, None)]
+        old_endpoints = {endpoint.target: endpoint for endpoint in self._by_target[name.target]}
+        is_left_to_grpc = len(addresses) == 1 and name.target in old_endpoints
+        if is_left_to_grpc:
+            # The name stays the target, but a new channel makes gRPC resolve it again.
+            new_endpoints = [self._endpoint(name.target, None)]
         else:
             authority = authority_of(name.target)
-            new = [
-                old.pop(address) if address in old else self._endpoint(address, authority)
+            new_endpoints = [
+                old_endpoints.pop(address)
+                if address in old_endpoints
+                else self._endpoint(address, authority)
                 for address in addresses
             ]
-        self._by_target[name.target] = new
-        self._retired += old.values()
+        self._by_target[name.target] = new_endpoints
+        self._retired += old_endpoints.values()
         self.endpoints.replace(self._current())
         if previous:
             logger.info("dns_addresses_changed", target=name.target, addresses=addresses)
@@ -156,9 +188,9 @@ def authority_of(target: str) -> str | None:
 
 
 async def replicas_of(target: str, settings: GrpcClientSettings | None = None) -> list[str]:
-    """Returns the addresses of a name that has several.
+    """Returns the addresses of a DNS name that has several, and otherwise just `[target]`.
 
-    Any other target, also a name that does not resolve, stands for itself.
+    A name that does not resolve also gives `[target]`.
     """
     settings = settings or GrpcClientSettings()
     if settings.round_robin and (name := _parse(target)):
@@ -170,6 +202,7 @@ async def replicas_of(target: str, settings: GrpcClientSettings | None = None) -
 
 
 def _parse(target: str) -> _Name | None:
+    """Returns the parts of a target whose host is a DNS name, or None for any other target."""
     match = _NAME.fullmatch(target)
     if match is None:
         return None
@@ -181,20 +214,24 @@ def _parse(target: str) -> _Name | None:
 
 
 async def _addresses(name: _Name) -> tuple[str, ...]:
-    """Return the addresses of one family, IPv4 first: a dual-stack replica must count once."""
+    """Looks up a name, and returns its sorted `host:port` addresses.
+
+    IPv6 addresses are returned only if there is no IPv4 address, so that a dual-stack replica
+    counts once.
+    """
     if name.server:
-        hosts = await _query(name.server, name.host)
+        hosts = await _query_name_server(name.server, name.host)
     else:
-        found = await asyncio.get_running_loop().getaddrinfo(
+        records = await asyncio.get_running_loop().getaddrinfo(
             name.host, None, type=socket.SOCK_STREAM
         )
-        hosts = {str(record[4][0]) for record in found}
-    chosen = [host for host in hosts if ":" not in host] or [f"[{host}]" for host in hosts]
-    return tuple(sorted(f"{host}:{name.port}" for host in chosen))
+        hosts = {str(record[4][0]) for record in records}
+    one_family = [host for host in hosts if ":" not in host] or [f"[{host}]" for host in hosts]
+    return tuple(sorted(f"{host}:{name.port}" for host in one_family))
 
 
-async def _query(server: str, host: str) -> set[str]:
-    """Query the name server of a `dns://server/host:port` target."""
+async def _query_name_server(server: str, host: str) -> set[str]:
+    """Returns a host's IP addresses from the name server of a `dns://server/host:port` target."""
     import dns.asyncresolver  # noqa: PLC0415 - rarely used, and slow to import
     import dns.exception  # noqa: PLC0415
 

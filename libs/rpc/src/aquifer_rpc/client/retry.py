@@ -37,17 +37,19 @@ class RetryPolicy:
         )
 
     def pause_s(self, error: AquiferError, attempt: int) -> float | None:
-        """Delay before the next attempt, at least the server's retry delay; None to stop retrying.
+        """Returns the delay before the next attempt, or None if the call must not be retried.
+
+        The delay is at least as long as the server has asked for.
 
         Args:
-            attempt: its number, from 1.
+            attempt: The number of the failed attempt, counted from 1.
         """
         if attempt >= self.max_attempts:
             return None
-        asked_s = None if error.retry_after_ms is None else error.retry_after_ms / 1000
+        server_delay_s = None if error.retry_after_ms is None else error.retry_after_ms / 1000
         if isinstance(error, QuotaExceededError):
-            return None if asked_s is None else asked_s * random.uniform(1.0, 1.1)
+            return None if server_delay_s is None else server_delay_s * random.uniform(1.0, 1.1)
         if not isinstance(error, UnavailableError) or error.reason in _NEED_OPERATOR:
             return None
         backoff = Backoff.between(self.backoff_min_s, self.backoff_max_s)
-        return max(asked_s or 0.0, backoff.delay_s(attempt))
+        return max(server_delay_s or 0.0, backoff.delay_s(attempt))

@@ -10,33 +10,36 @@ from aquifer_rpc.errors import is_synthetic
 
 
 class Sender:
-    """Sends messages until the source is exhausted or the call ends.
+    """Sends the request messages of a streaming call, until they are exhausted or the call ends.
 
-    A message in flight when the status arrives cannot be sent. grpc.aio then ends the call again with a
-    synthetic status, which hides the real one.
+    If the server's status arrives while a message is being sent, the send fails. grpc.aio then
+    replaces the server's status with a *synthetic* one of its own, so this class saves the real
+    status first.
     """
 
     def __init__(self, call: Any) -> None:
         self.connected = False
-        """Whether a peer is connected; no message is read before that."""
-        self._error: grpc.aio.AioRpcError | None = None
+        """Whether a peer is connected. No message is taken from the source before that."""
+        self._server_error: grpc.aio.AioRpcError | None = None
         self._sending: asyncio.Timeout | None = None
         self._call = call
 
     async def send(self, messages: AsyncIterable[Any]) -> None:
-        """Sends every message and half-closes the stream; returns as soon as the call ends.
+        """Sends every message and half-closes the stream. Returns early, at once, if the call ends.
 
-        The next message may take long, and a call that its channel cancels at the start would leave
-        the writer waiting forever.
+        The end of the call must interrupt the sending, because the next message may be long in
+        coming, and a call that its channel cancels at the start would leave the writer waiting
+        forever.
 
         Raises:
-            AioRpcError: the connection failed.
+            AioRpcError: The connection failed.
         """
+        # This timeout has no deadline. `_on_call_done` makes it expire to interrupt the sending.
         sending = asyncio.timeout(None)
         try:
             async with sending:
                 self._sending = sending
-                self._call.add_done_callback(self._ended)
+                self._call.add_done_callback(self._on_call_done)
                 await self._send(messages)
         except TimeoutError:
             if not sending.expired():
@@ -53,17 +56,17 @@ class Sender:
         await is_written(self._call, None)
 
     def instead_of(self, error: BaseException) -> BaseException:
-        """Replace a generic send failure with the peer's status; return other errors unchanged."""
+        """Returns the server's real status if `error` is a synthetic one that hid it, else `error`."""
         synthetic = isinstance(error, grpc.aio.AioRpcError) and is_synthetic(
             error.code(), error.details() or ""
         )
-        return self._error if synthetic and self._error is not None else error
+        return self._server_error if synthetic and self._server_error is not None else error
 
-    def _ended(self, call: Any) -> None:
-        """Captures the status when grpc.aio sets it, before it can be overwritten."""
-        error = _at_once(_error_of(call))
+    def _on_call_done(self, call: Any) -> None:
+        """Saves the call's status before grpc.aio can overwrite it, and interrupts `send`."""
+        error = _result_without_waiting(_error_of(call))
         if error is not None and not is_synthetic(error.code(), error.details() or ""):
-            self._error = error
+            self._server_error = error
         if self._sending is not None and not self._sending.expired():
             self._sending.reschedule(asyncio.get_running_loop().time())
 
@@ -90,7 +93,9 @@ async def _error_of(call: Any) -> grpc.aio.AioRpcError:
     )
 
 
-def _at_once(coroutine: Coroutine[Any, Any, grpc.aio.AioRpcError]) -> grpc.aio.AioRpcError | None:
+def _result_without_waiting(
+    coroutine: Coroutine[Any, Any, grpc.aio.AioRpcError],
+) -> grpc.aio.AioRpcError | None:
     """Returns the result of a coroutine that completes without suspending, otherwise None."""
     try:
         coroutine.send(None)

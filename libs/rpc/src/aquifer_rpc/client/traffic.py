@@ -36,23 +36,24 @@ class _Counters(NamedTuple):
     resent_bytes: int
 
     def has_moved_since(self, before: _Counters) -> bool:
-        """Whether data has arrived, or a backlog has shrunk without ending.
+        """Whether data has arrived since `before`, or the peer has acknowledged part of a send backlog.
 
-        The kernel of a frozen peer takes small requests at once.
+        A backlog that was acknowledged in full does not count, because the kernel of a frozen peer
+        accepts small requests at once.
         """
         written_bytes = before.sent_bytes - before.resent_bytes + before.unsent_bytes
         is_draining = before.acknowledged_bytes < self.acknowledged_bytes < written_bytes
         return is_draining or self.received_bytes - before.received_bytes >= _MIN_RECEIVED_BYTES
 
     def is_unanswered(self, for_s: float) -> bool:
-        """Whether nothing has arrived for that long, although something was sent."""
+        """Whether nothing has arrived for `for_s`, although something was sent in the meantime."""
         return self.received_ago_ms >= max(1000 * for_s, self.sent_ago_ms + _REPLY_MS)
 
 
 class Traffic:
-    """The connections to one address while a probe waits there.
+    """Watches the TCP connections to one address while a health probe waits for its answer.
 
-    Run `find` once, and call `is_moving` at short intervals.
+    Run `find` once, and then call `is_moving` at short intervals.
     """
 
     def __init__(self, target: str) -> None:
@@ -62,7 +63,10 @@ class Traffic:
         self._moved_s: dict[int, float] = {}
 
     async def find(self) -> None:
-        """Looks through the open files in steps, because a broker may have very many."""
+        """Finds the connections to the address among the process's open files.
+
+        It yields to the event loop in between, because a broker may have very many open files.
+        """
         with suppress(OSError), os.scandir(_DESCRIPTORS) as entries:
             for number, entry in enumerate(entries, 1):
                 if counters := self._read(descriptor := int(entry.name)):
@@ -71,9 +75,10 @@ class Traffic:
                     await asyncio.sleep(0)
 
     def is_moving(self, within_s: float) -> bool:
-        """Whether a connection has moved data in that time.
+        """Rereads the counters, and returns whether a connection has moved data in the last `within_s`.
 
-        gRPC does not tell which one a channel uses, so it is false if any other connection is unanswered.
+        gRPC does not tell which connection a channel uses. The result is therefore False if any of
+        the connections that have not moved is waiting for an answer.
         """
         now_s, earlier, self._counters = time.monotonic(), self._counters, {}
         for descriptor, before in earlier.items():
@@ -81,18 +86,18 @@ class Traffic:
                 self._counters[descriptor] = counters
                 if counters.has_moved_since(before):
                     self._moved_s[descriptor] = now_s
-        still = [
+        motionless = [
             counters
             for descriptor, counters in self._counters.items()
             if self._moved_s.get(descriptor, -inf) <= now_s - within_s
         ]
-        has_moved = len(still) < len(self._counters)
-        return has_moved and not any(counters.is_unanswered(within_s) for counters in still)
+        has_moved = len(motionless) < len(self._counters)
+        return has_moved and not any(counters.is_unanswered(within_s) for counters in motionless)
 
     def _read(self, descriptor: int) -> _Counters | None:
-        """Returns None unless the descriptor is a TCP connection to the address.
+        """Returns a descriptor's TCP counters, or None unless it is a connection to the address.
 
-        It is only borrowed, and may be closed at any time.
+        The descriptor is only borrowed, and its owner may close it at any time.
         """
         with suppress(OSError, struct.error):
             # With this flag, Python leaves the socket's mode alone. The family only sizes a buffer.
@@ -107,7 +112,10 @@ class Traffic:
         return None
 
     def _is_target(self, peer: object) -> bool:
-        """Of a name that gRPC resolves by itself, only the port is known."""
+        """Whether a socket's peer address is the target.
+
+        If the target is a DNS name, which gRPC resolves by itself, only the port is compared.
+        """
         match peer:
             case (str(host), int(port), *_):
                 return str(port) == self._port and self._host in (None, _address(host))
@@ -115,6 +123,7 @@ class Traffic:
 
 
 def _address(host: str) -> IPv4Address | IPv6Address | None:
+    """Returns the host as an IP address, with an IPv4-mapped one as IPv4. Returns None for a name."""
     try:
         address = ip_address(host)
     except ValueError:

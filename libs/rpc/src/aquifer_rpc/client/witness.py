@@ -1,5 +1,7 @@
-"""Remembers the newest position of the metadata database and sends it with every request, so that
-lost commits are noticed.
+"""Remembers the newest database position that a process has seen, and sends it with every request.
+
+A database position is a point in the metadata database's history. If a caller has seen a later
+position than the database has, the metadata service knows that the database has lost commits.
 """
 
 import asyncio
@@ -22,7 +24,7 @@ logger = structlog.get_logger(__name__)
 PLUGIN_WITNESS: Final[ContextVar[DatabaseWitness | None]] = ContextVar(
     "aquifer_plugin_witness", default=None
 )
-"""See `DatabaseWitness.for_plugins`."""
+"""The witness for the channels of plugins, which `DatabaseWitness.for_plugins` sets."""
 
 _WRITE_WAIT_S: Final = 0.5
 _FLUSH_INTERVAL_S: Final = 1.0
@@ -56,13 +58,18 @@ class DatabaseWitness:
         self._written: DatabasePosition | None = None
         self._flushed: DatabasePosition | None = None
         self._writing: asyncio.Future[None] | None = None
-        self._is_stalled = False
+        self._is_write_stalled = False
         self._failing: set[tuple[Path, str]] = set()
         self._running = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
-        stored = await asyncio.to_thread(lambda: list(map(read_position, self._directories)))
-        self.position = self._written = self._flushed = max(filter(None, stored), default=None)
+        """Loads the newest position from the directories' files, and starts the periodic flush."""
+        saved_positions = await asyncio.to_thread(
+            lambda: list(map(read_position, self._directories))
+        )
+        self.position = self._written = self._flushed = max(
+            filter(None, saved_positions), default=None
+        )
         self._running.push_async_callback(self._close)
         await self._running.enter_async_context(
             SupervisedLoop("database position", self._flush, interval_s=_FLUSH_INTERVAL_S)
@@ -73,7 +80,10 @@ class DatabaseWitness:
         await self._running.aclose()
 
     def for_plugins(self) -> AbstractContextManager[None]:
-        """Gives this witness to the channels of plugins configured in the block; their properties hold only text."""
+        """Gives this witness to the channels of the plugins that are configured in the block.
+
+        It cannot be passed in a plugin's properties, because those hold only text.
+        """
         return set_within(PLUGIN_WITNESS, self)
 
     def headers(self) -> tuple[tuple[str, str], ...]:
@@ -81,17 +91,21 @@ class DatabaseWitness:
         return () if self.position is None else ((POSITION_HEADER, str(self.position)),)
 
     async def observe(self, text: str) -> None:
-        """Records the position in a response, and waits briefly until it is written."""
+        """Records the position that a response carried, and waits briefly until it is written.
+
+        If a write takes longer than `_WRITE_WAIT_S`, no caller waits again until that write has
+        ended.
+        """
         position = DatabasePosition.parse(text)
         if position is None:
             return
         self.position = max(position, self.position or position)
         if not self._directories:
             return
-        while not self._is_stalled and (self._written is None or self._written < position):
+        while not self._is_write_stalled and (self._written is None or self._written < position):
             writing = self._writing or self._start_write(self.position)
             await asyncio.wait([writing], timeout=_WRITE_WAIT_S)
-            self._is_stalled = not writing.done()
+            self._is_write_stalled = not writing.done()
 
     def failed(self, error: AquiferError) -> None:
         """Calls `on_refused` if a call failed because the database is outdated."""
@@ -99,11 +113,13 @@ class DatabaseWitness:
             self._on_refused(error)
 
     def _start_write(self, position: DatabasePosition) -> asyncio.Future[None]:
+        """Starts writing the position to every directory in a thread, and returns the write's future."""
+
         def ended(_: object) -> None:
-            self._writing, self._written, self._is_stalled = None, position, False
+            self._writing, self._written, self._is_write_stalled = None, position, False
 
         self._writing = asyncio.get_running_loop().run_in_executor(
-            None, self._in_each, "write", lambda path: write_position(path, position)
+            None, self._in_each_directory, "write", lambda path: write_position(path, position)
         )
         self._writing.add_done_callback(ended)
         return self._writing
@@ -111,7 +127,7 @@ class DatabaseWitness:
     async def _flush(self) -> None:
         await self.observe(str(self.position))  # catches up after a stall
         if (written := self._written) != self._flushed:
-            await asyncio.to_thread(self._in_each, "flush", flush_position)
+            await asyncio.to_thread(self._in_each_directory, "flush", flush_position)
             self._flushed = written
 
     async def _close(self) -> None:
@@ -119,7 +135,11 @@ class DatabaseWitness:
             await self._writing
         await self._flush()
 
-    def _in_each(self, action: str, work: Callable[[Path], None]) -> None:
+    def _in_each_directory(self, action: str, work: Callable[[Path], None]) -> None:
+        """Calls `work` on every directory, skipping those that are missing or lack `only_beside`.
+
+        An I/O error is not raised. It is logged once, until the same `action` succeeds there again.
+        """
         for directory in self._directories:
             try:
                 with suppress(FileNotFoundError):

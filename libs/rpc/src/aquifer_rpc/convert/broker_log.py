@@ -1,4 +1,4 @@
-"""Descriptions of local logs <-> messages of `aquifer.broker.v1`."""
+"""Converts descriptions of brokers' local logs to and from the messages of `aquifer.broker.v1`."""
 
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer_core.ids import TopicIdPartition
@@ -31,7 +31,7 @@ def log_query_from_pb(message: pb.DescribeLog) -> local_log.LogQuery:
 def log_description_to_pb(
     tip: TopicIdPartition, log: local_log.LogDescription | None
 ) -> pb.LogDescription:
-    """A description to its message; None: the broker does not host the log."""
+    """Converts a log's description. `log` is None if the broker does not host the log."""
     if log is None:
         return pb.LogDescription(topic_id_partition=tip_to_pb(tip), missing=True)
     preview = log.retention_preview
@@ -68,7 +68,10 @@ def log_description_to_pb(
 
 
 def log_description_from_pb(log: pb.LogDescription) -> local_log.LogDescription | None:
-    """A description from its message, without the retention preview, which only the CLI reads."""
+    """Converts a log's description, or returns None if the broker does not host the log.
+
+    The retention preview is left out, because only the CLI reads it.
+    """
     if log.missing:
         return None
     return local_log.LogDescription(

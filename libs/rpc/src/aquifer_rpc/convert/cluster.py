@@ -107,7 +107,7 @@ def partition_to_pb(value: PartitionInfo) -> pb.Partition:
 
 def partition_from_pb(message: pb.Partition) -> PartitionInfo:
     # A slice of a repeated field is much quicker than its iterator.
-    ends, places, missing = message.log_ends, message.directories, message.missing_replicas
+    log_ends, directories, missing = message.log_ends, message.directories, message.missing_replicas
     return PartitionInfo(
         partition=message.partition,
         replicas=tuple(message.replicas[:]),
@@ -119,11 +119,13 @@ def partition_from_pb(message: pb.Partition) -> PartitionInfo:
         original_replicas=tuple(message.original_replicas[:]),
         offline_replicas=tuple(message.offline_replicas[:]),
         last_known_isr=tuple(message.last_known_isr[:]),
-        log_ends={broker_id: _log_end(end) for broker_id, end in ends.items()} if ends else {},
+        log_ends={broker_id: _log_end(end) for broker_id, end in log_ends.items()}
+        if log_ends
+        else {},
         leader_recovering=message.leader_recovering,
         shard=message.shard,
-        directories={broker_id: intern(places[broker_id]) for broker_id in places}
-        if places
+        directories={broker_id: intern(directories[broker_id]) for broker_id in directories}
+        if directories
         else {},
         missing_replicas=dict(missing) if missing else {},
         min_resume_offset=message.min_resume_offset,
@@ -140,7 +142,7 @@ def partition_result_to_pb(value: PartitionResult) -> pb.PartitionResult:
 
 
 def partition_result_from_pb(message: pb.PartitionResult) -> PartitionResult:
-    """Outcome for one partition; errors differ by reason, not by class."""
+    """Converts the result for one partition. Its error is a plain `AquiferError` with the reason."""
     reason = _reason(message.error_reason)
     return PartitionResult(
         partition=partition_from_pb(message.partition) if message.HasField("partition") else None,
@@ -217,26 +219,27 @@ def topic_from_pb(message: pb.Topic) -> TopicInfo:
 def update_from_pb(
     message: pb.WatchClusterMetadataResponse, topics: Sequence[TopicInfo] | None = None
 ) -> ClusterUpdate:
-    """A message of the watch; a heartbeat is an empty delta.
+    """Converts one change of the cluster metadata watch. A heartbeat is an empty delta.
 
-    `topics` are the message's, if they are converted already.
+    `topics` are the message's topics, if the caller has converted them already. A partial topic
+    lists only the partitions that changed, so it goes into `changed_partitions`.
     """
     is_snapshot = message.HasField("snapshot")
     content = message.snapshot if is_snapshot else message.delta
     converted = map(topic_from_pb, content.topics) if topics is None else topics
-    whole: list[TopicInfo] = []
-    changed_partitions, rules = {}, message.trash_rules
-    for sent, topic in zip(content.topics, converted, strict=True):
-        if sent.is_partial:
+    whole_topics: list[TopicInfo] = []
+    changed_partitions, trash_rules = {}, message.trash_rules
+    for topic_message, topic in zip(content.topics, converted, strict=True):
+        if topic_message.is_partial:
             changed_partitions[topic.topic_id] = topic.partitions
         else:
-            whole.append(topic)
+            whole_topics.append(topic)
     return ClusterUpdate(
         version=message.version,
         is_snapshot=is_snapshot,
         cluster_id=message.snapshot.cluster_id if is_snapshot else None,
         brokers=tuple(map(broker_from_pb, content.brokers)),
-        trash=TrashRules(grace_ms=rules.grace_ms, final_topics=rules.final_topics)
+        trash=TrashRules(grace_ms=trash_rules.grace_ms, final_topics=trash_rules.final_topics)
         if message.HasField("trash_rules")
         else None,
         changed_partitions=changed_partitions,
@@ -249,7 +252,7 @@ def update_from_pb(
         wal_floor=message.wal_floor if message.HasField("wal_floor") else -1,
         removed_broker_epoch=content.removed_broker_epoch,
         defaults=tuple(map(default_from_pb, content.defaults)),
-    ).with_hosted(whole)
+    ).with_hosted(whole_topics)
 
 
 def default_from_pb(message: pb.ClusterDefault) -> ClusterDefault:
@@ -274,7 +277,7 @@ def new_topic_to_pb(topic: NewTopic) -> pb.NewTopic:
 
 
 def new_topic_from_pb(message: pb.NewTopic) -> NewTopic:
-    """A topic to create; absent counts stand for the defaults."""
+    """Converts a topic to create. An absent partition count or replication factor means the default."""
     return NewTopic(
         name=message.name,
         num_partitions=message.num_partitions,
@@ -315,7 +318,7 @@ def topic_result_to_pb(value: TopicResult) -> pb.TopicResult:
 
 
 def topic_result_from_pb(message: pb.TopicResult) -> TopicResult:
-    """The outcome for a topic; a reason this version does not know is INTERNAL."""
+    """Converts the result for one topic. A reason that this version does not know becomes INTERNAL."""
     return TopicResult(
         name=message.name,
         topic_id=KafkaUuid.parse(message.topic_id) if message.topic_id else None,
@@ -426,7 +429,7 @@ def coordination_to_pb(coordination: Coordination) -> pb.GroupCoordinator:
 def coordination_from_pb(
     request: pb.CommitOffsetsRequest | pb.DeleteOffsetsRequest | pb.ExpireOffsetsRequest,
 ) -> Coordination | None:
-    """The coordinator that writes a group's offsets; None for an unfenced write."""
+    """Returns the group coordinator that sends a write of offsets, or None if the write is unfenced."""
     return coordination_of(request.coordinator) if request.HasField("coordinator") else None
 
 

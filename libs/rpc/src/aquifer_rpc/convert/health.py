@@ -1,4 +1,4 @@
-"""Converts findings, gaps and replicas to and from protobuf."""
+"""Converts findings, gaps and the reports of service replicas (instances) to and from protobuf."""
 
 from collections.abc import Iterable
 
@@ -19,7 +19,7 @@ def gap_from_pb(message: pb.Gap) -> Gap:
 
 
 def finding_to_pb(value: Finding) -> pb.Finding:
-    """A finding, with the first of its partitions."""
+    """Converts a finding. The message keeps only the first of the finding's partitions."""
     message = pb.Finding(
         code=value.code,
         severity=value.severity,
@@ -33,20 +33,20 @@ def finding_to_pb(value: Finding) -> pb.Finding:
 
 
 def finding_from_pb(message: pb.Finding) -> Finding:
-    """A finding. An unknown severity counts as an error."""
-    where = message.partition
+    """Converts a finding. An unknown severity counts as an error."""
+    partition = message.partition
     return Finding(
         code=message.code,
         severity=Severity.WARNING if message.severity == Severity.WARNING else Severity.ERROR,
         subject=message.subject,
         cause=message.cause,
         remedy=message.remedy,
-        partitions=((where.topic, where.partition),) if where.topic else (),
+        partitions=((partition.topic, partition.partition),) if partition.topic else (),
     )
 
 
 def replica_to_pb(value: Replica) -> ServiceReplica:
-    callees = [pb.UnreachablePeer(**callee._asdict()) for callee in value.unreachable]
+    unreachable_peers = [pb.UnreachablePeer(**peer._asdict()) for peer in value.unreachable]
     return ServiceReplica(
         service=value.service,
         name=value.name,
@@ -54,7 +54,7 @@ def replica_to_pb(value: Replica) -> ServiceReplica:
         addresses=value.addresses,
         zone=value.zone,
         state=value.state,
-        unreachable=callees,
+        unreachable=unreachable_peers,
         reported_ago_ms=value.reported_ago_ms,
         is_replaced=value.is_replaced,
         version=value.version,
