@@ -4,10 +4,13 @@ import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import Final
 
 from aquifer_admin.traces.values import Value
 from opentelemetry.proto.common.v1.common_pb2 import AnyValue, KeyValue
 from opentelemetry.proto.trace.v1.trace_pb2 import Span as SpanMessage
+
+_OTLP_STATUS_ERROR: Final = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +52,7 @@ class Trace:
         return sorted(children, key=lambda span: span.start_ns)
 
     def walk(self) -> Iterator[tuple[int, Span]]:
-        """(depth, span) in tree order."""
+        """Yields each span with its depth, depth first. Siblings come in the order of their start."""
         children = defaultdict(list)
         for span in sorted(self.spans.values(), key=lambda span: span.start_ns):
             children[span.parent_id].append(span)
@@ -60,7 +63,7 @@ class Trace:
             pending += ((depth + 1, child) for child in reversed(children[span.span_id]))
 
     def edges(self) -> set[tuple[str, str]]:
-        """(service, service called) pairs: parent and child in different processes."""
+        """Returns a (caller, callee) pair of services for each span whose parent is in another service."""
         return {
             (self.spans[span.parent_id].service, span.service)
             for span in self.spans.values()
@@ -73,7 +76,7 @@ class Trace:
 
 
 def span_of(service: str, message: SpanMessage) -> Span:
-    """Converts a span of that service."""
+    """Converts an OTLP span message that `service` has sent."""
     return Span(
         trace_id=message.trace_id.hex(),
         span_id=message.span_id.hex(),
@@ -84,7 +87,7 @@ def span_of(service: str, message: SpanMessage) -> Span:
         start_ns=message.start_time_unix_nano,
         end_ns=message.end_time_unix_nano,
         attributes=attributes_of(message.attributes),
-        ok=message.status.code != 2,
+        ok=message.status.code != _OTLP_STATUS_ERROR,
         linked_ids=tuple(link.span_id.hex() for link in message.links),
         error=message.status.message,
     )
@@ -96,6 +99,7 @@ def attributes_of(pairs: Iterable[KeyValue]) -> dict[str, Value]:
 
 
 def _value(value: AnyValue) -> Value:
+    """Converts a scalar attribute value. NaN and infinities become text; other kinds become ""."""
     kind = value.WhichOneof("value")
     if kind == "double_value" and not math.isfinite(value.double_value):
         return str(value.double_value)

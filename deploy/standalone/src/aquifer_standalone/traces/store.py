@@ -1,4 +1,7 @@
-"""Keeps recent traces within a memory budget, with what is needed to search them."""
+"""Keeps recent traces within a memory budget, with what is needed to search them.
+
+A trace's *activity* is what it did with records, such as a produce or a segment copy.
+"""
 
 from collections import OrderedDict
 from collections.abc import Iterator
@@ -11,7 +14,8 @@ from aquifer_rpc.telemetry import semconv
 
 from aquifer_standalone.traces.spans import Span, Trace
 
-# A trace has the first of these that it contains: a copy of a diskless segment also reads WAL files.
+# A trace may have spans of several activities: a copy of a diskless segment also reads WAL files.
+# It then has the activity that comes first in `Activity`.
 _ACTIVITIES: Final = {
     semconv.PRODUCE_SPAN.name: Activity.PRODUCE,
     semconv.DISKLESS_PRODUCE_SPAN.name: Activity.PRODUCE,
@@ -30,7 +34,10 @@ _ITEM_BYTES: Final = 180
 
 
 class Extent(NamedTuple):
-    """Records, and the id that tells their topic from an earlier one of its name; empty if unknown."""
+    """The records that a span names, with their topic's id.
+
+    The id, which is empty if unknown, tells the topic from an earlier one of the same name.
+    """
 
     records: Records
     topic_id: str
@@ -38,7 +45,15 @@ class Extent(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class KeptTrace:
-    """A trace and what its spans name. `objects` holds phrases such as "segment ID"."""
+    """A stored trace, with what its spans name.
+
+    Attributes:
+        extents: The records that its spans name, as an ordered set.
+        objects: The segments and WAL files that its spans name, as phrases such as "segment ID".
+        linked_ids: The ids of the spans that its spans link to.
+        omitted_spans: The number of spans that were dropped because the trace was full.
+        size_bytes: An estimate of the memory that it takes.
+    """
 
     trace_id: str
     start_ns: int
@@ -52,13 +67,18 @@ class KeptTrace:
     size_bytes: int = _TRACE_BYTES
 
     def add(self, span: Span) -> None:
-        """Adds a span, unless an exporter has sent it before."""
+        """Adds a span and records what it names, unless an exporter has sent it before.
+
+        A span past the limit of `COLLECTED_SPANS` is only counted, but can still mark the trace as
+        failed.
+        """
         spans = self.trace.spans
         if span.span_id in spans:
             return
         self.ok = self.ok and span.ok
-        # The root ends last, and would otherwise be the first span left out.
-        if len(spans) >= COLLECTED_SPANS.most - bool(span.parent_id):
+        # One place is reserved for the root, which ends last and would otherwise be left out.
+        is_full = len(spans) >= COLLECTED_SPANS.most - bool(span.parent_id)
+        if is_full:
             self.omitted_spans += 1
             return
         spans[span.span_id] = span
@@ -67,29 +87,31 @@ class KeptTrace:
         activity = _ACTIVITIES.get(span.name, Activity.OTHER)
         self.activity = min(self.activity, activity, key=_RANKS.__getitem__)
         self.linked_ids.update(span.linked_ids)
-        named = span.attributes
+        attributes = span.attributes
         self.objects.update(
-            f"{noun} {named[key]}" for key, noun in _OBJECTS.items() if key in named
+            f"{noun} {attributes[key]}" for key, noun in _OBJECTS.items() if key in attributes
         )
-        if isinstance(topic := named.get(semconv.TOPIC.key), str):
+        if isinstance(topic := attributes.get(semconv.TOPIC.key), str):
             records = Records(
                 topic=topic,
                 partition=_integer(span, semconv.PARTITION),
                 start_offset=_integer(span, semconv.START_OFFSET),
                 end_offset=_integer(span, semconv.END_OFFSET),
             )
-            self.extents[Extent(records, str(named.get(semconv.TOPIC_ID.key, "")))] = None
+            self.extents[Extent(records, str(attributes.get(semconv.TOPIC_ID.key, "")))] = None
 
 
 class TraceStore:
-    """Keeps recent traces. When full, it drops the oldest trace of the activity that uses most
-    memory, so produces do not displace copies.
+    """Keeps recent traces within `max_bytes` of memory.
+
+    When full, it drops the trace that has gone longest without a span, from the activity that uses
+    most memory, so that produces do not displace segment copies.
     """
 
     def __init__(self, max_bytes: int = COLLECTOR_MEMORY.most) -> None:
         self._max_bytes = max_bytes
         self._traces: dict[str, KeptTrace] = {}
-        self._queues: dict[Activity, OrderedDict[str, None]] = {
+        self._ids_by_activity: dict[Activity, OrderedDict[str, None]] = {
             activity: OrderedDict() for activity in Activity
         }
         self._bytes = dict.fromkeys(Activity, 0)
@@ -103,20 +125,23 @@ class TraceStore:
         return self._traces.get(trace_id)
 
     def add(self, span: Span) -> None:
-        """Keeps a span, and makes room for it."""
+        """Adds a span to its trace, and then drops traces until the store is within its budget."""
         if (kept := self._traces.get(span.trace_id)) is None:
             kept = self._traces[span.trace_id] = KeptTrace(span.trace_id, span.start_ns)
         else:
-            self._uncount(kept)
+            # The span may change the trace's activity and size.
+            self._remove_from_activity(kept)
         kept.add(span)
-        self._queues[kept.activity][kept.trace_id] = None
+        self._ids_by_activity[kept.activity][kept.trace_id] = None
         self._bytes[kept.activity] += kept.size_bytes
         while sum(self._bytes.values()) > self._max_bytes:
-            largest = max(self._bytes, key=self._bytes.__getitem__)
-            self._uncount(self._traces.pop(next(iter(self._queues[largest]))))
+            largest_activity = max(self._bytes, key=self._bytes.__getitem__)
+            self._remove_from_activity(
+                self._traces.pop(next(iter(self._ids_by_activity[largest_activity])))
+            )
 
-    def _uncount(self, kept: KeptTrace) -> None:
-        del self._queues[kept.activity][kept.trace_id]
+    def _remove_from_activity(self, kept: KeptTrace) -> None:
+        del self._ids_by_activity[kept.activity][kept.trace_id]
         self._bytes[kept.activity] -= kept.size_bytes
 
 

@@ -30,7 +30,7 @@ class Decision(NamedTuple):
     Attributes:
         has_acls: the resource has an ACL, for whichever principal or operation.
         matching: the ACLs for this principal, operation and host.
-        other_hosts: those that would match from another host.
+        other_hosts: the ACLs that would match if the request came from another host.
     """
 
     allowed: bool
@@ -43,16 +43,23 @@ class AclIndex:
     """An immutable set of ACLs. DENY overrides ALLOW; `default` decides for a resource without any ACL."""
 
     def __init__(self, acls: Iterable[Acl], *, default: bool) -> None:
+        """Indexes the ACLs by resource pattern and principal.
+
+        For `allows_some_topic`, it also keeps a sample topic name that each ALLOW on topics
+        matches.
+        """
         self._default = default
         self._by_pattern: dict[tuple[int, int, str], dict[str, list[Acl]]] = {}
-        self._topic_samples: dict[str, set[str]] = {}
+        self._sample_topics_by_principal: dict[str, set[str]] = {}
         for acl in acls:
             pattern = (acl.resource_type, acl.pattern_type, acl.resource_name)
             self._by_pattern.setdefault(pattern, {}).setdefault(acl.principal, []).append(acl)
             if acl.resource_type == ResourceType.TOPIC and acl.permission_type == Permission.ALLOW:
                 # No ACL's name contains NUL, so it stands for "any other name with this prefix".
                 suffix = "\0" if acl.pattern_type == PatternType.PREFIXED else ""
-                self._topic_samples.setdefault(acl.principal, set()).add(acl.resource_name + suffix)
+                self._sample_topics_by_principal.setdefault(acl.principal, set()).add(
+                    acl.resource_name + suffix
+                )
         self._prefix_lengths = {
             len(name) for _, kind, name in self._by_pattern if kind == PatternType.PREFIXED
         }
@@ -68,19 +75,23 @@ class AclIndex:
         *,
         by_name: bool = False,
     ) -> bool:
-        """Whether a principal may perform an operation from a host.
+        """Whether a principal may perform an operation on the named resource from a host.
 
-        With `by_name`, only an ACL with that exact name can allow it.
+        With `by_name`, only an ACL with exactly this resource name can allow the operation.
         """
         decide = self._cached if len(name) <= _MAX_CACHED_NAME else self._allows
         return decide(principal, host, operation, resource, name, by_name=by_name)
 
     def allows_some_topic(self, principal: str, host: str, operation: Operation) -> bool:
-        """Whether any topic name exists for which the operation is allowed (KIP-679)."""
+        """Whether any topic name exists for which the operation is allowed (KIP-679).
+
+        It tries one sample name for each of the principal's ALLOW ACLs on topics, and NUL, which
+        stands for a name that no ACL mentions.
+        """
         names = (
             "\0",
-            *self._topic_samples.get(principal, ()),
-            *self._topic_samples.get(_ANY_USER, ()),
+            *self._sample_topics_by_principal.get(principal, ()),
+            *self._sample_topics_by_principal.get(_ANY_USER, ()),
         )
         return any(
             self.allows(principal, host, operation, ResourceType.TOPIC, name) for name in names
@@ -96,17 +107,23 @@ class AclIndex:
         *,
         by_name: bool = False,
     ) -> Decision:
-        """Like `allows`, with the ACLs that decide. Not cached."""
+        """Returns whether a principal may perform an operation, with the ACLs that decide it.
+
+        With `by_name`, only an ACL with exactly this resource name can allow the operation. Unlike
+        `allows`, this is not cached.
+        """
         patterns = [(resource, PatternType.LITERAL, literal) for literal in {name, WILDCARD}]
         patterns += [
             (resource, PatternType.PREFIXED, name[:prefix_length])
             for prefix_length in self._prefix_lengths
             if prefix_length <= len(name)
         ]
-        found = [self._by_pattern[pattern] for pattern in patterns if pattern in self._by_pattern]
+        resource_acls = [
+            self._by_pattern[pattern] for pattern in patterns if pattern in self._by_pattern
+        ]
         matching: list[Acl] = []
         other_hosts: list[Acl] = []
-        for by_principal, user in itertools.product(found, {principal, _ANY_USER}):
+        for by_principal, user in itertools.product(resource_acls, {principal, _ANY_USER}):
             for acl in by_principal.get(user, ()):
                 if _covers(acl, operation):
                     (matching if _matches_host(acl.host, host) else other_hosts).append(acl)
@@ -115,8 +132,8 @@ class AclIndex:
         elif by_name:
             allowed = any(acl.resource_name == name for acl in matching)
         else:
-            allowed = bool(matching) if found else self._default
-        return Decision(allowed, bool(found), matching, other_hosts)
+            allowed = bool(matching) if resource_acls else self._default
+        return Decision(allowed, bool(resource_acls), matching, other_hosts)
 
     def _allows(
         self,
@@ -138,6 +155,10 @@ def _covers(acl: Acl, operation: Operation) -> bool:
 
 
 def _matches_host(pattern: str, host: str) -> bool:
+    """Whether an ACL's host (`*`, an address or a CIDR block) covers a client's address.
+
+    An IPv4-mapped IPv6 address counts as its IPv4 address.
+    """
     if pattern in (WILDCARD, host):
         return True
     try:

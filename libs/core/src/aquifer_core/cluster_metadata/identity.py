@@ -29,16 +29,16 @@ def cluster_of(identity: str) -> str:
 
 
 def mismatch(service: str, own: str, callers: str) -> RemoteStorageUnavailableError:
-    """Returns the error for a caller with another identity.
+    """Returns the error for a caller whose identity (`callers`) differs from the service's (`own`).
 
-    It is UNAVAILABLE, because every client then changes nothing.
+    The error is UNAVAILABLE, because no client changes anything in response to that status.
     """
-    other = (
+    served = (
         "another database of this cluster than its caller, as in a rehearsal or after a rebuild"
         if cluster_of(own) == cluster_of(callers)
         else "another cluster than its caller"
     )
     return RemoteStorageUnavailableError(
-        f"the {service} serves {other}; correct the caller's address of it, or the metadata endpoints of one of them",
+        f"the {service} serves {served}; correct the caller's address of it, or the metadata endpoints of one of them",
         reason=ErrorReason.CLUSTER_MISMATCH,
     )

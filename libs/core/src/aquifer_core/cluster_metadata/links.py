@@ -1,4 +1,4 @@
-"""The constants and rules that the command, the manager and the services share for links.
+"""The constants and rules that all parts of a link share.
 
 A link copies topics, group offsets, ACLs and quotas from another cluster, its *source*. Its *fence*
 is an ACL that denies writes at the source. docs/internals/links.md explains how the parts work

@@ -19,9 +19,10 @@ async def gather_all[T](calls: Iterable[Awaitable[T]]) -> list[T]:
 
 
 async def together[T, R](background: Coroutine[None, None, T], here: Awaitable[R]) -> tuple[T, R]:
-    """Awaits `here` in this task and `background` in another one. When one fails, the other is cancelled.
+    """Awaits `background` in a new task and `here` in this task, and returns both results.
 
-    An asynchronous generator that holds context variables must be advanced by one task, so advance it in `here`.
+    When one fails, the other is cancelled. An asynchronous generator that holds context variables
+    must always be advanced by the same task, so advance it in `here`.
     """
     try:
         async with asyncio.TaskGroup() as group:

@@ -52,13 +52,14 @@ class LoadingCache[Key: Hashable, Value]:
             self._loading(key, load)
 
     def _loading(self, key: Key, load: Callable[[], Awaitable[Value]]) -> asyncio.Future[Value]:
+        """Returns the future of the key's load in progress, and starts a load if there is none."""
         future = self._loads.get(key)
         if future is None:
             future = asyncio.get_running_loop().create_future()
             self._loads[key] = future
-            closing = RemoteStorageUnavailableError("the service is shutting down")
+            error_if_cancelled = RemoteStorageUnavailableError("the service is shutting down")
             self._tasks.start(
-                self._load(key, future, load), lambda: self._fail(key, future, closing)
+                self._load(key, future, load), lambda: self._fail(key, future, error_if_cancelled)
             )
         return future
 
@@ -78,11 +79,13 @@ class LoadingCache[Key: Hashable, Value]:
     async def _load(
         self, key: Key, future: asyncio.Future[Value], load: Callable[[], Awaitable[Value]]
     ) -> None:
+        """Runs a load, caches its value, and passes the value or the failure to `future`."""
         try:
             value = await load()
         except Exception as error:  # passed to all waiters
             self._fail(key, future, error)
         else:
+            # The value is not cached if `forget` has dropped this load meanwhile.
             if self._loads.get(key) is future:
                 del self._loads[key]
                 self._values[key] = value

@@ -6,12 +6,12 @@ from typing import Any
 
 
 class TaskOwner:
-    """Keeps running tasks alive until it stops them.
+    """Holds references to running tasks, so that they stay alive until they end or are cancelled.
 
-    Unlike in a `TaskGroup`, a failure does not cancel the others.
+    Unlike in a `TaskGroup`, the failure of one task does not cancel the others.
 
-    `on_failure` receives the exception of each failed task. Without it, asyncio logs an exception
-    that nobody retrieves.
+    `on_failure` receives the exception of each failed task. Without that callback, asyncio logs an
+    exception that nobody retrieves.
     """
 
     def __init__(self, on_failure: Callable[[BaseException], object] | None = None) -> None:

@@ -1,4 +1,9 @@
-"""Tells a transfer that has stalled from one that shares a slow link with others."""
+"""Tells a transfer that has stalled from one that shares a slow network link with others.
+
+A transfer is *small* if it has at most `SMALL_BYTES`, and otherwise *large*. It is *overtaken* once
+a later transfer of a similar size has succeeded in under half the time that it has waited, which
+shows that the link is not the cause of the wait.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
@@ -16,8 +21,9 @@ class Transfer:
     """One request with a body. Times are the event loop's.
 
     Attributes:
-        is_overtaken: A later one of a similar size has succeeded in half its time, so the link does
-            not explain its wait.
+        patience_s: How long it may go on while no other transfer succeeds; None for no limit.
+        is_overtaken: A later transfer of a similar size has succeeded in half its time, so the link
+            does not explain its wait.
     """
 
     size_bytes: int
@@ -37,18 +43,21 @@ class Transfers:
 
     def __init__(self) -> None:
         self._open: dict[Transfer, None] = {}
-        self._large_succeeded_s, self._large_taken_s = -inf, 0.0
+        self._last_large_success_s, self._last_large_duration_s = -inf, 0.0
 
     def __iter__(self) -> Iterator[Transfer]:
         return iter(self._open)
 
     @asynccontextmanager
     async def run(self, size_bytes: int, patience_s: float | None) -> AsyncIterator[Transfer]:
-        """Follows the transfer that the block makes, which needs a deadline of its own.
+        """Tracks the transfer that the block makes, and times it out if it seems to have stalled.
+
+        Each success of another transfer restarts the `patience_s`, until this transfer is
+        overtaken. The total time is therefore unbounded, and the block needs a deadline of its own.
 
         Raises:
-            TimeoutError: `patience_s` have passed since it began, and since the last success of
-                another before it was overtaken.
+            TimeoutError: `patience_s` have passed since the transfer began or they were last
+                restarted.
         """
         now_s = asyncio.get_running_loop().time
         async with asyncio.timeout(patience_s) as timeout:
@@ -63,28 +72,33 @@ class Transfers:
         self._succeeded(transfer, now_s())
 
     def oldest_large(self) -> Transfer | None:
-        """The transfer that has waited longest for the link."""
+        """Returns the oldest large transfer that is not overtaken, which has waited longest for the link."""
         return next((each for each in self._open if not (each.is_small or each.is_overtaken)), None)
 
     def may_have_stalled(self, transfer: Transfer) -> bool:
-        """Whether a late transfer is worth repeating.
+        """Whether a late transfer may have stalled, and so is worth repeating.
 
-        While no large one succeeds, the cause is unknown, and the oldest finds it out.
+        A slow link does not explain a small or an overtaken transfer. For any other, the cause is
+        unknown while no large transfer has succeeded since it began. Only the oldest is then
+        repeated, to find out, once it has taken three times as long as the last large success.
         """
         if transfer.is_small or transfer.is_overtaken:
             return True
         return (
-            self._large_succeeded_s < transfer.started_s
-            and asyncio.get_running_loop().time() - transfer.started_s > 3 * self._large_taken_s
+            self._last_large_success_s < transfer.started_s
+            and asyncio.get_running_loop().time() - transfer.started_s
+            > 3 * self._last_large_duration_s
             and transfer is self.oldest_large()
         )
 
     def _succeeded(self, done: Transfer, now_s: float) -> None:
+        """Records a success, which either overtakes each open transfer or restarts its patience."""
         if not done.is_small:
-            self._large_succeeded_s, self._large_taken_s = now_s, now_s - done.started_s
+            self._last_large_success_s, self._last_large_duration_s = now_s, now_s - done.started_s
         for other in self._open:
             is_similar = other.is_small or 2 * done.size_bytes >= other.size_bytes
-            if is_similar and 2 * (now_s - done.started_s) < now_s - other.started_s:
+            is_overtaken = is_similar and 2 * (now_s - done.started_s) < now_s - other.started_s
+            if is_overtaken:
                 other.is_overtaken = True
             if not (other.patience_s is None or other.is_overtaken or other.timeout.expired()):
                 other.timeout.reschedule(now_s + other.patience_s)

@@ -21,10 +21,10 @@ _TOKENS_PER_OBJECT: Final = 0.04
 
 
 class WriteRepeater[Name]:
-    """Runs the writes of one writer as tasks of `tasks`.
+    """Runs the writes of one writer as tasks of `tasks`, and repeats those that stall.
 
-    Each object earns a share of a token and a repeat costs one, so a store that is slow as a whole
-    gets little extra load.
+    Repeats are limited by a token bucket. Each object earns a fraction of a token and a repeat
+    costs a whole one, so a store that is slow as a whole gets little extra load.
     """
 
     def __init__(self, tasks: TaskOwner) -> None:
@@ -43,12 +43,16 @@ class WriteRepeater[Name]:
     ) -> Name:
         """Stores an object, and returns the name that was stored first.
 
+        A write is late after `_DELAY_MEDIANS` times the median duration of recent writes, and at
+        least `_MIN_DELAY_S`. It is then repeated once under `second_name`, if a token is available.
+
         Args:
             write: Stores the object under a name, within a deadline.
             name: The name to try first.
             second_name: The name for a repeat.
-            running: An empty list, which is left with the slower attempt.
-            may_repeat: Whether a late write may have stalled. It is asked again until it agrees.
+            running: An empty list. On return it holds the slower attempt, if there is one.
+            may_repeat: Whether a late write may have stalled. It is polled until it returns true or
+                the write ends.
 
         Raises:
             AquiferError: The last attempt failed. Both names may or may not exist.
@@ -76,6 +80,7 @@ class WriteRepeater[Name]:
     async def _attempt(
         self, write: Callable[[Name], Awaitable[None]], name: Name
     ) -> Name | Exception:
+        """Writes the object, and returns its name on success or the error on failure."""
         started_s = self._now_s()
         try:
             await write(name)

@@ -32,10 +32,12 @@ class PartitionFacts:
 
     Attributes:
         segments: by id, excluding fully deleted ones.
-        highest_offsets: by leader epoch; deleted segments count.
-        highest_leader_epoch: None: none was seen.
+        highest_offsets: the highest offset ever copied in each leader epoch; deleted segments
+            count.
+        highest_leader_epoch: None if no leader epoch was seen.
         version: counts the changes.
         changes: all changes, oldest first.
+        changed: is set at the next change, and then replaced by a new event.
     """
 
     segments: dict[KafkaUuid, KnownSegment] = field(default_factory=dict)
@@ -59,7 +61,7 @@ class PartitionFacts:
         return self.delete_state is RemotePartitionDeleteState.DELETE_PARTITION_FINISHED
 
     def listed(self, leader_epoch: int | None = None) -> list[RemoteLogSegmentMetadata]:
-        """Segments, those of a leader epoch or all, by start offset."""
+        """Returns the segments of a leader epoch, or all segments, by start offset."""
         listed = [
             known.metadata
             for known in self.segments.values()
@@ -68,7 +70,11 @@ class PartitionFacts:
         return sorted(listed, key=attrgetter("start_offset", "segment_id.id"))
 
     def referenced(self, epoch: int) -> list[tuple[int, int, KnownSegment]]:
-        """(first, last offset, segment) of the epoch's finished segments that no other one covers, by first offset."""
+        """Returns the finished segments that serve reads in a leader epoch, by first offset.
+
+        Each item is the first and last offset within the epoch, and the segment. A segment whose
+        range another finished segment covers is left out.
+        """
         finished = [
             (*known.metadata.epoch_ranges()[epoch], known)
             for known in self.segments.values()
@@ -113,11 +119,14 @@ class PartitionFacts:
         self._announce(PartitionChange(version=self.version, segment=metadata))
 
     def change(self, known: KnownSegment, after: RemoteLogSegmentMetadata) -> None:
-        """Applies a state change to a segment."""
-        before = known.metadata.state
+        """Replaces a segment's metadata with `after`, and announces the change to watchers.
+
+        A finished copy raises `highest_offsets`, and a finished deletion removes the segment.
+        """
+        previous_state = known.metadata.state
         self.version += 1
         known.metadata, known.version = after, self.version
-        if after.state is _FINISHED and before is not _FINISHED:
+        if after.state is _FINISHED and previous_state is not _FINISHED:
             known.finished_version = self.version
             for epoch, (_, end) in after.epoch_ranges().items():
                 self.highest_offsets[epoch] = max(self.highest_offsets.get(epoch, -1), end)
@@ -148,7 +157,7 @@ class PartitionFacts:
         version = from_version
         if version == 0:
             version = self.version
-            for change in self._present():
+            for change in self._state_as_changes():
                 yield change
         while True:
             changed = self.changed
@@ -159,18 +168,24 @@ class PartitionFacts:
             if not pending:
                 await changed.wait()
 
-    def _present(self) -> list[PartitionChange]:
-        """The current state, as changes in version order."""
-        present = [
+    def _state_as_changes(self) -> list[PartitionChange]:
+        """Returns the changes that give a new watcher the current state, in version order.
+
+        These are each segment's last change, the last step of the partition's deletion, and the
+        last move of the log start unless the deletion has finished.
+        """
+        current = [
             PartitionChange(version=known.version, segment=known.metadata)
             for known in self.segments.values()
         ]
         deletions = [change for change in self.changes if change.delete_state is not None]
-        moves = [change for change in self.changes if change.earliest_log_offset is not None]
-        present += deletions[-1:]
+        log_start_moves = [
+            change for change in self.changes if change.earliest_log_offset is not None
+        ]
+        current += deletions[-1:]
         if not self.forgotten:
-            present += moves[-1:]
-        return sorted(present, key=lambda change: change.version)
+            current += log_start_moves[-1:]
+        return sorted(current, key=lambda change: change.version)
 
     def _announce(self, change: PartitionChange) -> None:
         self.changes.append(change)
@@ -179,7 +194,7 @@ class PartitionFacts:
 
 
 def _covers(other: tuple[int, int, KnownSegment], entry: tuple[int, int, KnownSegment]) -> bool:
-    """Whether another copy strictly contains this one, or equals it and finished later."""
+    """Whether `other`'s offsets strictly contain `entry`'s, or are the same and were copied later."""
     start, end, known = entry
     other_start, other_end, other_known = other
     if other_start > start or other_end < end:

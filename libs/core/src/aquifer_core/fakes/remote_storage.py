@@ -96,12 +96,13 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
 
     async def configure(self, configs: Mapping[str, str]) -> None:
         """Accepts anything."""
-        self._called("configure")
+        self._record_call_or_fail("configure")
 
     async def copy_log_segment_data(
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
     ) -> CopyResult:
-        self._called("copy_log_segment_data")
+        """Validates and stores a segment. A repeated copy keeps the data of the first."""
+        self._record_call_or_fail("copy_log_segment_data")
         _check(metadata, data)
         log = b"".join([bytes(piece) async for piece in data.log_segment.chunks()])
         stored = self._segments.get(metadata.segment_id)
@@ -126,13 +127,14 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
         start_position: int,
         end_position: int | None = None,
     ) -> AsyncIterator[bytes | memoryview]:
-        self._called("fetch_log_segment")
+        """Yields the log's bytes from `start_position` to the inclusive `end_position`, in pieces."""
+        self._record_call_or_fail("fetch_log_segment")
         if start_position < 0 or (end_position is not None and end_position < start_position):
             raise InvalidRequestError(
                 f"invalid position range {start_position} to {end_position}",
                 reason=ErrorReason.INVALID_OFFSET_RANGE,
             )
-        log = self._intact(metadata).log
+        log = self._get_intact(metadata).log
         if start_position > len(log):
             raise PositionOutOfRangeError(
                 f"position {start_position} is past the end, {len(log)}",
@@ -151,7 +153,12 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
         min_one_batch: bool = True,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncIterator[bytes | memoryview]:
-        self._called("fetch_records")
+        """Yields whole batches from the one that holds `fetch_offset`, up to `max_bytes`.
+
+        With `min_one_batch`, the first batch is yielded even if it is larger. `next_segment` is
+        ignored.
+        """
+        self._record_call_or_fail("fetch_records")
         if max_bytes <= 0:
             raise InvalidRequestError(f"max_bytes is {max_bytes}; it must be positive")
         if not metadata.start_offset <= fetch_offset <= metadata.end_offset:
@@ -159,7 +166,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
                 f"offset {fetch_offset} is outside the segment",
                 metadata={"offset": str(fetch_offset)},
             )
-        log = self._intact(metadata).log
+        log = self._get_intact(metadata).log
         left_bytes = max_bytes
         for batch in iter_batches(log):
             if batch.last_offset < fetch_offset:
@@ -173,7 +180,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
                 return
 
     async def fetch_index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
-        self._called("fetch_index")
+        self._record_call_or_fail("fetch_index")
         index = self._get(metadata).indexes.get(index_type)
         if index is None:
             raise RemoteResourceNotFoundError(
@@ -184,18 +191,18 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
         return index
 
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
-        self._called("delete_log_segment_data")
+        self._record_call_or_fail("delete_log_segment_data")
         self._segments.pop(metadata.segment_id, None)
 
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
-        self._called("describe_segment")
-        return _described(self._get(metadata))
+        self._record_call_or_fail("describe_segment")
+        return _description_of(self._get(metadata))
 
     async def verify_segment(
         self, metadata: RemoteLogSegmentMetadata
     ) -> AsyncIterator[VerifyProgress]:
         """Compares the log with its SHA-256."""
-        self._called("verify_segment")
+        self._record_call_or_fail("verify_segment")
         stored = self._get(metadata)
         findings: tuple[VerifyFinding, ...] = ()
         if hashlib.sha256(stored.log).hexdigest() != stored.log_sha256:
@@ -209,17 +216,17 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
 
     async def list_stored_segments(self, prefix: str = "") -> AsyncIterator[StoredSegment]:
         """Everything stored, in the order of keys."""
-        self._called("list_stored_segments")
-        found = [_described(stored) for stored in self._segments.values()]
+        self._record_call_or_fail("list_stored_segments")
+        found = [_description_of(stored) for stored in self._segments.values()]
         for segment in sorted(found, key=lambda stored: stored.object_keys):
             if segment.object_keys[0].startswith(prefix):
                 yield segment
 
     async def close(self) -> None:
         """Keeps the data, so that tests can inspect it."""
-        self._called("close")
+        self._record_call_or_fail("close")
 
-    def _called(self, method: str) -> None:
+    def _record_call_or_fail(self, method: str) -> None:
         self.calls.append(method)
         failures = self.failures.get(method)
         error = failures.popleft() if failures else None
@@ -235,7 +242,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
             )
         return stored
 
-    def _intact(self, metadata: RemoteLogSegmentMetadata) -> _Stored:
+    def _get_intact(self, metadata: RemoteLogSegmentMetadata) -> _Stored:
         stored = self._get(metadata)
         if hashlib.sha256(stored.log).hexdigest() != stored.log_sha256:
             segment_id = str(metadata.segment_id.id)
@@ -247,6 +254,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
 
 
 def _check(metadata: RemoteLogSegmentMetadata, data: LogSegmentData) -> None:
+    """Raises unless the log has its declared size and the indexes pass their sanity checks."""
     if data.log_segment.size_bytes != metadata.segment_size_bytes:
         raise InvalidRequestError(
             f"the segment's metadata declares {metadata.segment_size_bytes} bytes, but its log"
@@ -265,6 +273,7 @@ def _check(metadata: RemoteLogSegmentMetadata, data: LogSegmentData) -> None:
 
 
 def _check_log(metadata: RemoteLogSegmentMetadata, log: bytes) -> None:
+    """Raises unless the log is whole batches with valid CRCs, in order and within the segment's offsets."""
     if complete_batches_size(log) != len(log):
         raise CorruptRecordError("the log ends inside a record batch")
     last_offset = metadata.start_offset - 1
@@ -280,6 +289,7 @@ def _check_log(metadata: RemoteLogSegmentMetadata, log: bytes) -> None:
 
 
 def _stored(metadata: RemoteLogSegmentMetadata, data: LogSegmentData, log: bytes) -> _Stored:
+    """Builds the stored form of a segment. An empty transaction index counts as missing."""
     indexes: dict[IndexType, bytes | None] = {
         IndexType.OFFSET: data.offset_index,
         IndexType.TIMESTAMP: data.time_index,
@@ -297,7 +307,7 @@ def _stored(metadata: RemoteLogSegmentMetadata, data: LogSegmentData, log: bytes
 
 
 def _chunks(metadata: RemoteLogSegmentMetadata, log: bytes) -> Iterator[RemoteLogIndexEntry]:
-    """The whole log as one chunk."""
+    """Yields one index entry that describes the whole log as a single chunk; none if it is empty."""
     batches: list[RecordBatch] = list(iter_batches(log))
     if batches:
         yield RemoteLogIndexEntry(
@@ -315,7 +325,8 @@ def _chunks(metadata: RemoteLogSegmentMetadata, log: bytes) -> Iterator[RemoteLo
         )
 
 
-def _described(stored: _Stored) -> StoredSegment:
+def _description_of(stored: _Stored) -> StoredSegment:
+    """Describes a stored segment, with made-up object keys and the SHA-256 of each part."""
     metadata = stored.metadata
     tip = metadata.topic_id_partition
     base = (

@@ -14,7 +14,7 @@ class SegmentHistory:
     """Segment events in order, including those of deleted segments."""
 
     def __init__(self, clock: Clock, trace_id: Callable[[], str]) -> None:
-        """`trace_id` gives that of the call in progress, or an empty text."""
+        """`trace_id` returns the trace id of the call in progress, or an empty string."""
         self._clock = clock
         self._trace_id = trace_id
         self._events: list[SegmentEvent] = []

@@ -13,9 +13,10 @@ _KEY, _VALUE = bytes(4), bytes(6)
 
 
 def filler(offsets: range, leader_epoch: int) -> RecordBatch:
-    """A control batch for up to `MAX_FILLED` leading offsets.
+    """Returns a control batch that stands for the lost `offsets`, or their first `MAX_FILLED`.
 
-    Unlike an empty batch, it takes every client past them.
+    Its only record has the last of those offsets. Unlike an empty batch, it makes every client
+    advance past them.
     """
     record = Record(offset=offsets[:MAX_FILLED][-1], timestamp_ms=-1, key=_KEY, value=_VALUE)
     return RecordBatch(

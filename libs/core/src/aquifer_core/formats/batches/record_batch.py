@@ -53,6 +53,7 @@ _INT: Final = struct.Struct(">i")
 _SHORT: Final = struct.Struct(">h")
 _CRC: Final = struct.Struct(">I")
 
+_LENGTH_POSITION: Final = 8
 _MAX_SEQUENCE: Final = 0x7FFFFFFF
 _CODECS: Final = tuple(CompressionCodec)
 
@@ -246,7 +247,10 @@ def iter_batches(buffer: Buffer, position: int = 0) -> Iterator[RecordBatch]:
 
 
 def iter_headers(view: memoryview, position: int = 0) -> Iterator[tuple[BatchHeader, int, int]]:
-    """Yield the fields, start and end of the complete batches from a position on; as `iter_batches`, at half the cost.
+    """Yield the unpacked header, start and end of each complete batch from a position on.
+
+    A partial batch at the end is legal and ends the iteration. This costs half as much as
+    `iter_batches`.
 
     Raises:
         CorruptRecordError: A stored length is impossible or a magic is not supported.
@@ -264,7 +268,7 @@ def iter_headers(view: memoryview, position: int = 0) -> Iterator[tuple[BatchHea
             raise _malformed(header[Field.MAGIC], length, position)
         yield header, position, end
         position = end
-    _refuse_short(view, position, available - position)
+    _check_short_tail(view, position, available - position)
 
 
 def complete_batches_size(buffer: Buffer, position: int = 0) -> int:
@@ -276,13 +280,13 @@ def complete_batches_size(buffer: Buffer, position: int = 0) -> int:
     total = len(buffer)
     current = position
     while current + BATCH_PREFIX.size <= total:
-        (length,) = _LENGTH.unpack_from(buffer, current + 8)
+        (length,) = _LENGTH.unpack_from(buffer, current + _LENGTH_POSITION)
         if length < MIN_STORED_LENGTH:
             raise CorruptRecordError(f"batch length {length} at position {current} is too small")
-        following = current + LOG_OVERHEAD_BYTES + length
-        if following > total:
+        batch_end = current + LOG_OVERHEAD_BYTES + length
+        if batch_end > total:
             break
-        current = following
+        current = batch_end
     return current - position
 
 
@@ -290,7 +294,7 @@ def validate_crc(batch: RecordBatch) -> None:
     """Check the stored CRC-32C against the bytes.
 
     Raises:
-        CorruptRecordError: They differ.
+        CorruptRecordError: The computed CRC differs from the stored one.
     """
     check_crc(batch.data, batch.header)
 
@@ -299,7 +303,7 @@ def check_crc(batch: memoryview, header: BatchHeader) -> None:
     """Verify the CRC-32C of a batch whose header is already parsed.
 
     Raises:
-        CorruptRecordError: They differ.
+        CorruptRecordError: The computed CRC differs from the stored one.
     """
     computed = crc32c(batch[ATTRIBUTES_POSITION:])
     if computed != header[Field.CRC]:
@@ -330,7 +334,7 @@ def patch_max_timestamp_and_type(
 
     With LogAppendTime every record's timestamp is the max timestamp, so no record is touched.
     """
-    (length,) = _LENGTH.unpack_from(buffer, position + 8)
+    (length,) = _LENGTH.unpack_from(buffer, position + _LENGTH_POSITION)
     (attributes,) = _SHORT.unpack_from(buffer, position + ATTRIBUTES_POSITION)
     attributes &= ~TIMESTAMP_TYPE_MASK
     if timestamp_type is TimestampType.LOG_APPEND_TIME:
@@ -370,8 +374,12 @@ def rebuild_batch(
     return RecordBatch(BATCH_HEADER.pack(*header) + payload)
 
 
-def _refuse_short(view: memoryview, position: int, available: int) -> None:
-    """Reject input shorter than a header, as truncated or corrupt."""
+def _check_short_tail(view: memoryview, position: int, available: int) -> None:
+    """Check the last `available` bytes of a buffer, which are too few for a batch header.
+
+    They are legal as the start of a truncated batch. They are corrupt if they state an impossible
+    length, or hold a complete batch, which cannot be of magic 2.
+    """
     if available < BATCH_PREFIX.size:
         return
     _, length, _, magic = BATCH_PREFIX.unpack_from(view, position)
