@@ -279,6 +279,22 @@ def test_topics_that_become_diskless_together_pay_for_their_files_once():
     assert after.all_diskless_cost == pytest.approx(after.total_cost)
 
 
+@pytest.mark.parametrize(("awaits_mirror", "wal_puts"), [(True, 0), (False, 450)])
+def test_a_cluster_of_coordinated_topics_saves_nothing_by_becoming_diskless(
+    awaits_mirror, wal_puts
+):
+    periods = [{"start_ms": 0, "wal_puts": wal_puts}, {"start_ms": 15_000}]
+    found = replace(
+        extents({"t": (DISKLESS | {"diskless.mode": "coordinator"}, log())}),
+        awaits_mirror=awaits_mirror,
+        traffic={0: RecentTraffic(period_ms=15_000, periods=periods)},
+    )
+
+    costs = estimate_costs(found, now_ms=NOW_MS)
+
+    assert costs.all_diskless_cost == pytest.approx(costs.total_cost)
+
+
 def test_few_batches_need_few_uploads():
     wal = {"start_offset": 0, "end_offset": 10_240, "size_bytes": 10 * MIB}
     topic = priced(extents({"t": (DISKLESS, log(wal=wal, records_per_batch=1024))}))["t"]

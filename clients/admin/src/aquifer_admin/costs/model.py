@@ -219,9 +219,7 @@ def estimate_costs(
     would_convert = [
         load for load, priced in estimates if priced.diskless and load.topic.kind not in _DISKLESS
     ]
-    shared_writers = _WalWriters(
-        cluster.limits, Kind.COORDINATED, loads_by_mode[Kind.COORDINATED] + would_convert
-    )
+    shared_writers = writers[Kind.COORDINATED].joined_by(would_convert)
     all_diskless = (
         cluster.bill(load, Kind.COORDINATED, {Kind.COORDINATED: shared_writers})
         if priced.diskless and load.topic.kind is not Kind.LEADER_BASED
@@ -273,6 +271,7 @@ class _WalWriters:
         self._measured_per_s = measured_per_s
         self._kind = kind
         self._awaits_mirror = awaits_mirror
+        self._loads = members
         self._members = {member.topic.topic_id for member in members}
         # Each shard that gets batches writes its own mirror.
         layouts = (member.topic.layout for member in members if member.rate.bytes_per_s)
@@ -285,6 +284,16 @@ class _WalWriters:
         for member in members:
             self._bytes_per_s[member.topic.is_apache_kafka] += member.rate.bytes_per_s
             self._batches_per_s[member.topic.is_apache_kafka] += member.rate.batches_per_s
+
+    def joined_by(self, loads: Sequence[_Load]) -> _WalWriters:
+        """Returns the same uploads with further members."""
+        return _WalWriters(
+            self._limits,
+            self._kind,
+            [*self._loads, *loads],
+            self._measured_per_s,
+            awaits_mirror=self._awaits_mirror,
+        )
 
     def share_of(self, load: _Load) -> tuple[float, float]:
         """Returns a topic's share of the WAL files, and of the mirror's writes, per second.
