@@ -54,7 +54,7 @@ async def _is_open(endpoint: Endpoint) -> bool:
     try:
         async with asyncio.timeout(_CONNECT_S):
             _, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
-    except OSError:
+    except OSError, UnicodeError:  # The second is raised for a malformed host name.
         return False
     writer.close()
     return True
