@@ -11,10 +11,10 @@ from grpc_health.v1.health_pb2 import HealthCheckResponse
 
 ENTRY_PREFIX: Final = "dependency:"
 ZONE_TRAILER: Final = "aquifer-zone-bin"
-"""Follows a health check's response with the server's zone in UTF-8, if it has one."""
+"""The trailer of a health check that has the server's zone in UTF-8, if the server has a zone."""
 TROUBLE_TRAILER: Final = "aquifer-trouble"
-"""Follows it with the names of the unusable dependencies, if there are any. A server that only
-drains has none, and finishes its calls.
+"""The trailer of a health check that names the unusable dependencies, if there are any. A server
+that only drains has none, and finishes its calls.
 """
 
 OBJECT_STORE: Final = "object store"
@@ -22,7 +22,7 @@ STORE_WRITES: Final = "object store writes"
 KEY_RING: Final = "key ring"
 DATABASE: Final = "postgresql"
 DATABASE_LOGIN: Final = "postgresql login"
-"""It is in trouble while new connections are refused. The server stays ready as long as its open ones work."""
+"""This entry fails while new connections are refused. The server stays ready while its open ones work."""
 
 
 class Trouble(StrEnum):

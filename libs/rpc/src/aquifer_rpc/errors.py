@@ -1,7 +1,8 @@
-"""Domain errors on the wire: `AquiferError` <-> `google.rpc.Status`, in one table.
+"""Converts domain errors (`AquiferError`) to and from `google.rpc.Status`, by one table.
 
-The code and reason determine the exception class. If a class was raised with another class's reason, the
-metadata key `kind` names it, from the fixed list below.
+The status code and the error's reason together determine the exception class. If those two would
+select a different class than the one raised, the metadata key `kind` names the class, which must be
+one of `CODES`.
 
 Only the client retries, because retries at several layers would multiply.
 """
@@ -133,10 +134,10 @@ def code_of(error: BaseException) -> StatusCode:
 
 
 def to_status(error: BaseException, request_id: str = "") -> status_pb2.Status:
-    """Encodes an error.
+    """Encodes an error as a status, with its reason, metadata and retry delay in the details.
 
-    An exception that is not an `AquiferError` becomes INTERNAL with nothing but the request id: its
-    text may hold secrets and belongs in the log of the process that raised it.
+    An exception that is not an `AquiferError` becomes INTERNAL with nothing but the request id,
+    because its text may hold secrets and belongs in the log of the process that raised it.
 
     Long texts and metadata values are truncated so that the status fits in the trailers.
     """
@@ -166,20 +167,23 @@ def to_status(error: BaseException, request_id: str = "") -> status_pb2.Status:
 
 
 def from_status(status: status_pb2.Status) -> AquiferError:
-    """Inverse of `to_status`. Statuses from other servers are decoded on a best-effort basis."""
+    """Decodes a status into the error that `to_status` encoded.
+
+    A status from a server that is not Aquifer's is decoded on a best-effort basis.
+    """
     code = _CODE_OF_NUMBER.get(status.code, StatusCode.UNKNOWN)
     info = error_details_pb2.ErrorInfo()
     retry = error_details_pb2.RetryInfo()
     retry_after_ms: int | None = None
-    known = False
+    is_from_aquifer = False
     for detail in status.details:
         if detail.Is(info.DESCRIPTOR):
             detail.Unpack(info)
-            known = info.domain == DOMAIN
+            is_from_aquifer = info.domain == DOMAIN
         elif detail.Is(retry.DESCRIPTOR):
             detail.Unpack(retry)
             retry_after_ms = retry.retry_delay.ToMilliseconds()
-    if not known:
+    if not is_from_aquifer:
         return _bare(code, status.message, retry_after_ms)
     metadata = dict(info.metadata)
     reason = _reason(info.reason)
@@ -190,9 +194,10 @@ def from_status(status: status_pb2.Status) -> AquiferError:
 
 
 def from_rpc_error(error: grpc.aio.AioRpcError) -> AquiferError:
-    """Decodes a failed call: from the status in the trailers, else from the bare code that gRPC itself gave.
+    """Decodes the error of a failed call.
 
-    Foreign or truncated details are ignored.
+    The status details in the trailers are used if present. Otherwise, or if they are foreign or
+    truncated, only the status code and text count.
     """
     for key, value in error.trailing_metadata() or ():
         if key == STATUS_DETAILS_KEY and isinstance(value, bytes):
@@ -226,7 +231,11 @@ def is_synthetic(code: StatusCode, message: str) -> bool:
 
 
 def from_cancellation(error: BaseException) -> AquiferError | asyncio.CancelledError:
-    """Distinguish the caller's cancellation (returned unchanged) from an aborted call, such as on a closed channel."""
+    """Returns the error to raise for a call that was cancelled or found its channel closed.
+
+    If the calling task itself is being cancelled, that is the unchanged `CancelledError`. Otherwise
+    the channel aborted the call, and the peer counts as unavailable.
+    """
     task = asyncio.current_task()
     if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0:
         return error
@@ -236,9 +245,13 @@ def from_cancellation(error: BaseException) -> AquiferError | asyncio.CancelledE
 
 
 def _bare(code: StatusCode, message: str, retry_after_ms: int | None) -> AquiferError:
-    """Decodes a status without Aquifer's details, which gRPC, a proxy or a foreign server made."""
+    """Decodes a status without Aquifer's details, which gRPC, a proxy or a foreign server made.
+
+    Codes that make a claim about data, such as NOT_FOUND, are not trusted from those sources, and
+    count as an unavailable peer.
+    """
     text = _in_plain_words(code, message) or code.name
-    if code in (StatusCode.UNAVAILABLE, StatusCode.CANCELLED) or _is_unknown(code, message):
+    if code in (StatusCode.UNAVAILABLE, StatusCode.CANCELLED) or _is_outcome_unknown(code, message):
         return core.RemoteStorageUnavailableError(
             text, reason=_R.PEER_UNAVAILABLE, retry_after_ms=retry_after_ms
         )
@@ -266,7 +279,11 @@ def _in_plain_words(code: StatusCode, message: str) -> str:
 
 
 def _too_large(text: str) -> AquiferError:
-    """Decodes the status of an oversized message. gRPC reports it as RESOURCE_EXHAUSTED, but retrying cannot help."""
+    """Returns the error for an oversized request or response.
+
+    gRPC reports that as RESOURCE_EXHAUSTED, but the error gets another class because a retry cannot
+    help.
+    """
     if text.startswith(_REQUESTS_TOO_LARGE):
         return core.InvalidRequestError(
             f"the request is too large; split it into smaller ones: {text}"
@@ -274,8 +291,8 @@ def _too_large(text: str) -> AquiferError:
     return core.InternalError(f"{RESPONSE_TOO_LARGE}: {text}", metadata={"limit": RESPONSE_LIMIT})
 
 
-def _is_unknown(code: StatusCode, message: str) -> bool:
-    """Whether an INTERNAL means an unknown outcome, such as RST_STREAM from a peer that died."""
+def _is_outcome_unknown(code: StatusCode, message: str) -> bool:
+    """Whether an INTERNAL status leaves the call's outcome open, like RST_STREAM from a dead peer."""
     return is_synthetic(code, message) or (code is StatusCode.INTERNAL and "RST_STREAM" in message)
 
 
@@ -295,7 +312,7 @@ def _reason(text: str) -> ErrorReason | None:
 
 
 def _cut(text: str, limit_bytes: int) -> str:
-    """Truncate to a byte limit, replacing invalid Unicode (as in file names)."""
+    """Truncates a text to a byte limit, and replaces invalid Unicode, which file names can have."""
     encoded = text.encode("utf-8", "replace")
     if len(encoded) > limit_bytes:
         return encoded[: limit_bytes - 3].decode("utf-8", "ignore") + "..."

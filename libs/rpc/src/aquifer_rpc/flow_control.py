@@ -6,10 +6,11 @@ _FRAME_BYTES: Final = 1024 * 1024
 
 
 def window_options(stream_window_bytes: int) -> list[tuple[str, int]]:
-    """Options of a server or channel that fix the window of a stream.
+    """Returns the server or channel options that give each stream a fixed flow-control window.
 
-    gRPC's BDP probing would grow the window to the link's capacity, buffering unbudgeted data that is
-    discarded when a reader closes early. A fixed window is slightly slower on loopback.
+    gRPC's probing of the bandwidth-delay product (BDP) would grow the window to the link's
+    capacity. That buffers data outside any memory budget, which is wasted if the reader closes
+    early. A fixed window is slightly slower on loopback.
     """
     return [
         ("grpc.http2.lookahead_bytes", stream_window_bytes),

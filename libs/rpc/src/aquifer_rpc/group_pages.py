@@ -13,7 +13,10 @@ _FRAMING_BYTES: Final = 5
 
 
 def pages[Item: Message | str](items: Iterable[Item]) -> Iterator[list[Item]]:
-    """Splits items by size into at least one page. An item that exceeds a page gets its own."""
+    """Yields the items in pages of at most `_PAGE_BYTES`, and one empty page if there are none.
+
+    An item that is larger than that gets a page of its own.
+    """
     page: list[Item] = []
     page_bytes = 0
     for item in items:
@@ -29,14 +32,17 @@ def pages[Item: Message | str](items: Iterable[Item]) -> Iterator[list[Item]]:
 
 
 def rows_to_read(page_size: int) -> int | None:
-    """How many items a server needs for `first_page`; None for all."""
+    """Returns how many items a server must read for `first_page`, or None for all.
+
+    That is one more than a page, so that `first_page` can tell whether more follow.
+    """
     return min(page_size, PAGE_SIZE) + 1 if page_size > 0 else None
 
 
 def first_page[Item: Message | str](
     items: Sequence[Item], page_size: int
 ) -> tuple[Sequence[Item], bool]:
-    """The items of a response, and whether more follow. A page size of 0 asks for all."""
+    """Returns the items for one response, and whether more follow. A page size of 0 asks for all."""
     if page_size <= 0:
         return items, False
     page = next(pages(items[: min(page_size, PAGE_SIZE)]))

@@ -39,9 +39,9 @@ async def check(
     """Returns None if the server is serving, and otherwise a one-line description of the problem.
 
     Args:
-        address: `host:port`.
-        service: full name of a service; empty: the server as a whole.
-        deadline_s: covers connecting and the response; there are no retries.
+        address: The server's `host:port`.
+        service: The full name of a service, or empty for the server as a whole.
+        deadline_s: The time for connecting and for the response. There are no retries.
         tls: None for plaintext.
     """
     if tls is None:
@@ -53,10 +53,14 @@ async def check(
 async def _check(
     address: str, service: str, deadline_s: float, files: _Files | None, server_name: str | None
 ) -> str | None:
+    """Sends one health check. Returns None if the server is serving, and otherwise the problem.
+
+    `files` are the TLS files, or None for plaintext.
+    """
     try:
         async with _channel(address, files, server_name) as channel:
-            ask: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(_CHECK)
-            response = await ask(_request(service), timeout=deadline_s)
+            check_call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(_CHECK)
+            response = await check_call(_request(service), timeout=deadline_s)
     except grpc.aio.AioRpcError as error:
         problem = _file_problem(files) or f"{error.code().name}: {error.details()}"
     except (OSError, ValueError) as error:
@@ -67,8 +71,9 @@ async def _check(
 
 
 def _channel(address: str, files: _Files | None, server_name: str | None) -> grpc.aio.Channel:
+    """Opens a channel for the check, with TLS if `files` names the CA, certificate and key files."""
     options: list[tuple[str, int | str]] = [("grpc.use_local_subchannel_pool", 1)]
-    if not is_exposed(address):
+    if not is_exposed(address):  # An address on this machine is never reached through a proxy.
         options.append(("grpc.enable_http_proxy", 0))
     if files is None:
         return grpc.aio.insecure_channel(address, options=options)
@@ -99,7 +104,7 @@ def _status(response: bytes) -> str:
 
 
 def _file_problem(files: _Files | None) -> str | None:
-    """What is wrong with the TLS files, which gRPC reports only as a failed connection."""
+    """Returns what is wrong with the TLS files, if anything. gRPC reports only a failed connection."""
     if files is None:
         return None
     from aquifer_core.errors import InvalidConfigurationError  # noqa: PLC0415
@@ -114,7 +119,7 @@ def _file_problem(files: _Files | None) -> str | None:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs the command line: 0 serving, 1 not."""
+    """Runs the command line, and returns the exit code: 0 if the server is serving, otherwise 1."""
     parser = argparse.ArgumentParser(prog="aquifer_rpc.health_check", description=__doc__)
     parser.add_argument("address", help="host:port")
     parser.add_argument("--service", default="", help="full name of a service; default: the server")
@@ -125,15 +130,17 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "--server-name", help="name to expect in the certificate; default: the host of the address"
     )
-    given = parser.parse_args(arguments)
-    files = (given.ca, given.certificate, given.key)
+    options = parser.parse_args(arguments)
+    files = (options.ca, options.certificate, options.key)
     tls = files if any(files) else None
-    wrong = asyncio.run(_check(given.address, given.service, given.timeout, tls, given.server_name))
-    if wrong is None:
+    problem = asyncio.run(
+        _check(options.address, options.service, options.timeout, tls, options.server_name)
+    )
+    if problem is None:
         return 0
     from aquifer_core.text.escaping import one_line  # noqa: PLC0415
 
-    print(one_line(wrong), file=sys.stderr)  # noqa: T201
+    print(one_line(problem), file=sys.stderr)  # noqa: T201
     return 1
 
 

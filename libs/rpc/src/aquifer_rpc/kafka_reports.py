@@ -1,4 +1,8 @@
-"""Reads the reports of Apache Kafka's brokers, for `aquifer status` and for the metadata service's gauges alike."""
+"""Turns the reports of Apache Kafka's brokers into findings, for `aquifer status` and for gauges.
+
+Aquifer's plugin in each broker reports periodically to the metadata service, which exports the
+gauges. In a report, a replica has the field `led` only on the partition's leader.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -66,29 +70,34 @@ def replicas_of(broker: ReportedBroker) -> Iterator[Replica]:
 
 
 def leaders_of(brokers: Sequence[ReportedBroker]) -> dict[tuple[str, int], Replica]:
-    """Returns the leaders in one cluster's reports, by topic id and partition.
+    """Returns the leader replicas in one cluster's reports, by topic id and partition.
 
-    While leadership moves, the newer epoch counts.
+    While leadership moves, two brokers may report as leader. The newer leader epoch then wins, and
+    for equal epochs the newer report.
     """
-    led = (
+    claimed_leaders = (
         replica
         for broker in filter(is_reporting, brokers)
         for replica in replicas_of(broker)
         if replica.state.HasField("led")
     )
-    ordered = sorted(
-        led, key=lambda replica: (replica.state.led.leader_epoch, -replica.broker.age_ms)
+    oldest_first = sorted(
+        claimed_leaders,
+        key=lambda replica: (replica.state.led.leader_epoch, -replica.broker.age_ms),
     )
-    return {(replica.topic.topic_id, replica.state.partition): replica for replica in ordered}
+    return {(replica.topic.topic_id, replica.state.partition): replica for replica in oldest_first}
 
 
 def missed_brokers(brokers: Sequence[ReportedBroker]) -> list[ReportedBroker]:
-    """Returns the silent brokers of one cluster. One that left without replicas does not count while others run."""
-    runs = any(map(is_reporting, brokers))
+    """Returns the brokers of one cluster that are not reporting, and whose absence matters.
+
+    A broker whose last report had no replicas is left out while any other broker reports.
+    """
+    is_any_reporting = any(map(is_reporting, brokers))
     return [
         broker
         for broker in brokers
-        if not is_reporting(broker) and (broker.report.topics or not runs)
+        if not is_reporting(broker) and (broker.report.topics or not is_any_reporting)
     ]
 
 
@@ -98,10 +107,13 @@ def broker_name(cluster_id: str, broker_id: int) -> str:
 
 
 def silence_finding(broker: ReportedBroker, *, may_run: bool = True) -> Finding:
-    """Returns the finding for one of `missed_brokers`. `may_run` is False if Kafka says that it is down."""
+    """Returns the finding for a broker that has stopped or is not reporting.
+
+    `may_run` is False if Kafka itself says that the broker is down.
+    """
     report, age = broker.report, as_duration(broker.age_ms)
     name = broker_name(report.cluster_id, report.broker_id)
-    danger = (
+    tiering_warning = (
         " If it runs without tiering, it gives up tiered records as soon as it leads, so check that first with"
         " `aquifer status --bootstrap HOST:PORT`."
         if report.topics and may_run
@@ -110,7 +122,7 @@ def silence_finding(broker: ReportedBroker, *, may_run: bool = True) -> Finding:
     return FindingCode.BROKER_DOWN.found(
         name,
         f"{name} stopped {age} ago" if report.stopped else f"{name} has not reported for {age}",
-        f"start it, or check that it reaches the metadata service.{danger} If it is gone for good, run"
+        f"start it, or check that it reaches the metadata service.{tiering_warning} If it is gone for good, run"
         f" `aquifer kafka forget {shell_arguments(report.cluster_id, report.broker_id)}`",
     )
 
@@ -127,7 +139,7 @@ def gap_finding(topic: str, partition: int, offsets: str) -> Finding:
 
 
 def refusal_findings(refusal: str) -> Iterator[Finding]:
-    """Yields the finding for the `watch_refusal` of a metadata process, if it has one."""
+    """Yields a finding if a metadata process refuses watches. `refusal` is its reason, or empty."""
     if refusal:
         cause = (
             "the metadata service refuses watches, so some partitions are neither copied nor read "
@@ -137,23 +149,26 @@ def refusal_findings(refusal: str) -> Iterator[Finding]:
 
 
 def reported_gaps(leader: Replica) -> list[range]:
-    """The first offsets that the plugin found missing."""
+    """Returns the first range of offsets that the plugin found missing, as a list of at most one."""
     log = leader.state.led
     return [range(log.gap_start_offset, log.gap_end_offset)] if log.gap_end_offset else []
 
 
 def plugin_findings(broker: ReportedBroker) -> Iterator[Finding]:
-    """What a reporting broker says is wrong, apart from gaps and its leaders' tasks."""
+    """Yields the findings for the problems in a running broker's report.
+
+    Gaps and the failures of the leaders' tasks are not covered here.
+    """
     report = broker.report
     name = broker_name(report.cluster_id, report.broker_id)
     for topic in report.topics:
-        if owner := broker.other_owners.get(topic.topic_id):
+        if owning_cluster := broker.other_owners.get(topic.topic_id):
             yield FindingCode.CLUSTER_MISMATCH.found(
                 topic.name,
                 f"topic {topic.name} of Apache Kafka cluster {report.cluster_id} has the id of a "
-                f"topic of cluster {owner}, so nothing of it is copied or deleted",
+                f"topic of cluster {owning_cluster}, so nothing of it is copied or deleted",
                 "give a copy of a cluster its own database and bucket. If it replaces the other cluster, run"
-                f" `aquifer kafka forget {shell_arguments(owner)}`",
+                f" `aquifer kafka forget {shell_arguments(owning_cluster)}`",
             )
     if report.watch_failing_ms > _WATCH_FAILING_MS:
         yield FindingCode.WATCH_FAILING.found(
@@ -172,20 +187,22 @@ def plugin_findings(broker: ReportedBroker) -> Iterator[Finding]:
         for replica in replicas_of(broker)
         if replica.state.loading_ms or replica.state.failures
     ]
-    if slow := [replica.name for replica in troubled if replica.state.loading_ms > _SLOW_LOAD_MS]:
+    if slow_partitions := [
+        replica.name for replica in troubled if replica.state.loading_ms > _SLOW_LOAD_MS
+    ]:
         yield FindingCode.PARTITION_NOT_LOADED.found(
             name,
-            f"{name} cannot load the segment metadata of {len(slow)} of its partitions",
+            f"{name} cannot load the segment metadata of {len(slow_partitions)} of its partitions",
             "they are neither copied nor read from the bucket. The broker's log has the cause",
-            slow,
+            slow_partitions,
         )
     for replica in troubled:
         if failure := replica.failure(pb.KAFKA_TASK_READ):
-            topic_name, number = replica.name
+            topic_name, partition = replica.name
             yield FindingCode.OFFSETS_UNREADABLE.found(
-                f"{topic_name}-{number}",
-                f"{name} cannot read a segment of {topic_name}-{number}: {failure.error or failure.reason}",
-                f"run `aquifer scrub {shell_arguments(topic_name, number)}`",
+                f"{topic_name}-{partition}",
+                f"{name} cannot read a segment of {topic_name}-{partition}: {failure.error or failure.reason}",
+                f"run `aquifer scrub {shell_arguments(topic_name, partition)}`",
                 [replica.name],
             )
     if report.deletion_error:

@@ -6,12 +6,12 @@ _TIMEOUTS_PER_PING: Final = 5
 
 
 def keepalive_options(time_s: float, timeout_s: float) -> list[tuple[str, int]]:
-    """Options that ping a peer from which nothing has arrived for `time_s`.
+    """Returns the gRPC options that ping a peer from which nothing has arrived for `time_s`.
 
-    A host that has vanished acknowledges no packet, and the kernel gives it up after `timeout_s`. A
-    proxy, or the kernel of a frozen process, acknowledges all, so there only the answer to the ping
-    tells. That gets more time, because it queues behind the data of calls, and gRPC's timer runs
-    although the data moves.
+    A host that has vanished acknowledges no packet, so the kernel ends its connection after
+    `timeout_s`. A proxy, or the kernel of a frozen process, acknowledges every packet, so only an
+    unanswered ping reveals such a failure. The ping's answer is given five times as long, because
+    it queues behind the data of calls, and gRPC's timer runs even while that data moves.
     """
     return [
         ("grpc.keepalive_time_ms", int(time_s * 1000)),

@@ -48,11 +48,13 @@ class WireChunk(NamedTuple):
 def encoded_pieces[Response: Message](
     response: type[Response], position: int, data: Buffer
 ) -> Iterator[Response]:
-    """Yield encoded messages with `position = 1`, `data = 2` and `crc32c = 3`, of at most 1 MiB of data each.
+    """Splits `data` into pieces of at most 1 MiB, and yields each as a serialized message.
+
+    The message's field numbers must be `position = 1`, `data = 2` and `crc32c = 3`.
 
     Args:
-        response: type of the messages.
-        position: position of the first byte.
+        response: The message type. It is only for type checking, since bytes are yielded.
+        position: The position of the first byte of `data` in its stream.
     """
     for start, piece in _cut(data):
         header = _tag(_POSITION, _VARINT) + _varint(position + start) + _length(_DATA, len(piece))
@@ -63,16 +65,19 @@ def encoded_pieces[Response: Message](
 def encoded_data[Response: Message](
     response: type[Response], field: int, data: Buffer
 ) -> Iterator[Response]:
-    """Yield encoded messages with nothing but a bytes field, of at most 1 MiB each."""
+    """Splits `data` into pieces of at most 1 MiB, and yields each as a serialized message.
+
+    The message has nothing but the bytes field with the number `field`.
+    """
     for _, piece in _cut(data):
         yield cast(Response, b"".join((_length(field, len(piece)), piece)))
 
 
 def decode_piece(wire: bytes) -> WirePiece:
-    """Decode a message from `encoded_pieces`, skipping unknown fields.
+    """Decodes a message from `encoded_pieces` without copying its data, and skips unknown fields.
 
     Raises:
-        DecodeError: the message is malformed.
+        DecodeError: The message is malformed.
     """
     view = memoryview(wire)
     position = checksum = 0
@@ -90,8 +95,10 @@ def decode_piece(wire: bytes) -> WirePiece:
 def encode_chunk_or[Response: Message](
     encode: Callable[[Response], bytes], field: int
 ) -> Callable[[Response | WireChunk], bytes]:
-    """Encoder for a nested message with `part = 1`, `position = 2`, `data = 3` and `crc32c = 4`;
-    other messages use the fallback.
+    """Returns an encoder that serializes a `WireChunk` itself, and any other message with `encode`.
+
+    A `WireChunk` becomes a message whose only field, number `field`, is a nested message with `part
+    = 1`, `position = 2`, `data = 3` and `crc32c = 4`.
     """
 
     def encoded(message: Response | WireChunk) -> bytes:
@@ -115,11 +122,14 @@ def encode_chunk_or[Response: Message](
 def decode_chunk_or[Response: Message](
     decode: Callable[[bytes], Response], field: int
 ) -> Callable[[bytes], Response | WireChunk]:
-    """Decoder matching `encode_chunk_or`; other messages use the fallback."""
-    content = _only_field(field)
+    """Returns a decoder that yields a `WireChunk` if a message has only the field number `field`.
+
+    Any other message is passed to `decode`. This is the inverse of `encode_chunk_or`.
+    """
+    payload_of = _only_field(field)
 
     def decoded(wire: bytes) -> Response | WireChunk:
-        chunk = content(wire)
+        chunk = payload_of(wire)
         return decode(wire) if chunk is None else _chunk(chunk)
 
     return decoded
@@ -128,18 +138,24 @@ def decode_chunk_or[Response: Message](
 def large_bytes_or[Response: Message](
     decode: Callable[[bytes], Response], field: int
 ) -> Callable[[bytes], Response | memoryview]:
-    """Decoder that returns the payload of messages with a single bytes field; others use the fallback."""
-    content = _only_field(field)
+    """Returns a decoder that yields a view of the bytes if a message has only the field number `field`.
+
+    Any other message is passed to `decode`.
+    """
+    payload_of = _only_field(field)
 
     def decoded(wire: bytes) -> Response | memoryview:
-        data = content(wire)
+        data = payload_of(wire)
         return decode(wire) if data is None else data
 
     return decoded
 
 
 def _only_field(field: int) -> Callable[[bytes], memoryview | None]:
-    """Returns the payload of a message that consists of one length-delimited field."""
+    """Returns a function that extracts the payload of the length-delimited field number `field`.
+
+    That function returns None unless the message consists of exactly this field.
+    """
     tag = _tag(field, _LENGTH)
 
     def content(wire: bytes) -> memoryview | None:
@@ -153,6 +169,7 @@ def _only_field(field: int) -> Callable[[bytes], memoryview | None]:
 
 
 def _chunk(view: memoryview) -> WireChunk:
+    """Decodes the nested message of a chunk, without copying its data."""
     part = position = checksum = 0
     data = view[:0]
     for field, value in _fields(view):
@@ -174,33 +191,39 @@ def _cut(data: Buffer) -> Iterator[tuple[int, memoryview]]:
 
 
 def _fields(view: memoryview) -> Iterator[tuple[int, int | memoryview]]:
-    at, end = 0, len(view)
-    while at < end:
-        tag, at = _read_varint(view, at)
-        kind = tag & 7
-        if kind == _VARINT:
-            value, at = _read_varint(view, at)
+    """Yields the number and value of each field in a serialized protobuf message.
+
+    A length-delimited value is a view, and any other is an unsigned integer.
+    """
+    position, end = 0, len(view)
+    while position < end:
+        tag, position = _read_varint(view, position)
+        wire_type = tag & 7  # The tag's other bits are the field number.
+        if wire_type == _VARINT:
+            value, position = _read_varint(view, position)
             yield tag >> 3, value
             continue
-        if kind == _LENGTH:
-            size_bytes, at = _read_varint(view, at)
+        if wire_type == _LENGTH:
+            size_bytes, position = _read_varint(view, position)
         else:
-            size_bytes = {_FIXED64: 8, _FIXED32: 4}.get(kind, end)
-        content = view[at : at + size_bytes]
+            # An unknown wire type gets a size that cannot fit, so that it is refused below.
+            size_bytes = {_FIXED64: 8, _FIXED32: 4}.get(wire_type, end)
+        content = view[position : position + size_bytes]
         if len(content) < size_bytes:
             raise DecodeError("truncated or malformed message")
-        at += size_bytes
-        yield tag >> 3, content if kind == _LENGTH else int.from_bytes(content, "little")
+        position += size_bytes
+        yield tag >> 3, content if wire_type == _LENGTH else int.from_bytes(content, "little")
 
 
-def _read_varint(view: memoryview, at: int) -> tuple[int, int]:
+def _read_varint(view: memoryview, position: int) -> tuple[int, int]:
+    """Returns the protobuf varint that starts at `position`, and the position after it."""
     value = shift = 0
-    while at < len(view) and shift < 64:
-        byte = view[at]
-        at += 1
+    while position < len(view) and shift < 64:
+        byte = view[position]
+        position += 1
         value |= (byte & 0x7F) << shift
         if byte < 0x80:
-            return value, at
+            return value, position
         shift += 7
     raise DecodeError("truncated or malformed message")
 

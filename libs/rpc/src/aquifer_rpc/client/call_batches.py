@@ -1,4 +1,4 @@
-"""Sends concurrent writes together, in a few calls at a time."""
+"""Combines concurrent writes into batches, sends each batch as one call, and runs few calls at a time."""
 
 import asyncio
 import contextvars
@@ -18,7 +18,8 @@ _MAX_CALLS: Final = 4
 _MIN_WRITES: Final = 32
 _MAX_BYTES: Final = 256 << 10
 _OVERLAP_S: Final = 0.02
-"""A batch starts beside a running one only this long after it. Sooner, it would mostly make both smaller."""
+"""The least time between the starts of overlapping calls. A shorter one would mostly make batches smaller."""
+_MIN_TIMER_S: Final = 0.001
 
 
 class _Waiting[W, R](NamedTuple):
@@ -29,24 +30,27 @@ class _Waiting[W, R](NamedTuple):
 
 
 class CallBatches[W: Message, R]:
-    """Sends a lone write at once, and otherwise whatever has gathered meanwhile.
+    """Sends a write at once if no call is running, and otherwise batches it with the other waiting writes.
 
     No write is ever sent twice.
 
     Unlike in a `RequestBatcher`, each call has a task of its own, so that a caller who gives up
-    does not interrupt the others' writes.
+    does not interrupt the other callers' writes.
 
     Attributes:
-        waits: The time from a write's arrival to its result.
+        waits: The recent times from a write's arrival to its result.
     """
 
     def __init__(
         self, send: Callable[[Sequence[W]], Awaitable[Sequence[R]]], *, slow_s: float = 1.5
     ) -> None:
-        """`send` returns the results in order, within a deadline. Its error is that of every write.
+        """Creates an empty queue.
 
-        After a call that takes longer than `slow_s`, batches shrink. An overloaded server would
-        otherwise finish no call in time.
+        Args:
+            send: Sends one batch within a deadline, and returns the results in order. If it raises
+                an error, every write of the batch fails with that error.
+            slow_s: After a call that takes longer than this, batches shrink. An overloaded server
+                would otherwise finish no call in time.
         """
         self._slow_s = slow_s
         self._max_writes = BATCHED_WRITES.most // 4
@@ -54,12 +58,14 @@ class CallBatches[W: Message, R]:
         self._send = send
         self._waiting: deque[_Waiting[W, R]] = deque()
         self._calls: set[asyncio.Task[None]] = set()
-        self._started_s = 0.0
+        self._last_started_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     def submit(self, write: W) -> asyncio.Future[R]:
-        """Queues a write. It is never sent if its result is cancelled first, or if its turn takes
-        longer than `MAX_WAIT_S`.
+        """Queues a write, and returns the future of its result.
+
+        The write is never sent if the future is cancelled first, or if the write waits in the queue
+        for longer than `MAX_WAIT_S`.
         """
         result: asyncio.Future[R] = asyncio.get_running_loop().create_future()
         self._waiting.append(_Waiting(write, time.monotonic(), contextvars.copy_context(), result))
@@ -68,43 +74,53 @@ class CallBatches[W: Message, R]:
         return result
 
     def _start_if_due(self) -> None:
+        """Starts a call if writes are waiting and fewer than `_MAX_CALLS` calls are running.
+
+        While another call runs, a timer delays the new call until `_OVERLAP_S` after the last
+        start.
+        """
         if self._timer:
             self._timer.cancel()
             self._timer = None
         if not self._waiting or len(self._calls) >= _MAX_CALLS:
             return
         loop, now_s = asyncio.get_running_loop(), time.monotonic()
-        if self._calls and (left_s := self._started_s + _OVERLAP_S - now_s) > 0:
-            self._timer = loop.call_later(max(left_s, 0.001), self._start_if_due)
+        if self._calls and (left_s := self._last_started_s + _OVERLAP_S - now_s) > 0:
+            self._timer = loop.call_later(max(left_s, _MIN_TIMER_S), self._start_if_due)
             return
-        self._started_s = now_s
+        self._last_started_s = now_s
         # The call belongs to the trace of its first write.
         call = loop.create_task(self._call(), context=self._waiting[0].context)
         self._calls.add(call)
-        call.add_done_callback(self._ended)
+        call.add_done_callback(self._on_call_ended)
 
-    def _ended(self, call: asyncio.Task[None]) -> None:
+    def _on_call_ended(self, call: asyncio.Task[None]) -> None:
         self._calls.discard(call)
         self._start_if_due()
 
     async def _call(self) -> None:
+        """Sends the next batch, and passes each write's result or error to its future.
+
+        Afterwards, the limit on a batch's size shrinks if the call was slow, and grows if a full
+        batch was sent in time.
+        """
         batch = self._take()
         self._start_if_due()
         if not batch:
             return
         sent_s = time.monotonic()
         try:
-            results = await self._send([each.write for each in batch])
-            for each, result in zip(batch, results, strict=True):
-                if not each.result.done():
-                    each.result.set_result(result)
+            results = await self._send([queued.write for queued in batch])
+            for queued, result in zip(batch, results, strict=True):
+                if not queued.result.done():
+                    queued.result.set_result(result)
         except Exception as error:
-            for each in batch:
-                if not each.result.done():
-                    each.result.set_exception(error)
+            for queued in batch:
+                if not queued.result.done():
+                    queued.result.set_exception(error)
         finally:
-            for each in batch:
-                each.result.cancel()  # It has no effect unless this task was cancelled.
+            for queued in batch:
+                queued.result.cancel()  # It has no effect unless this task was cancelled.
         now_s = time.monotonic()
         self.waits.note(now_s - batch[0].arrived_s)
         if now_s - sent_s > self._slow_s:
@@ -113,14 +129,18 @@ class CallBatches[W: Message, R]:
             self._max_writes = min(BATCHED_WRITES.most, self._max_writes * 5 // 4)
 
     def _take(self) -> list[_Waiting[W, R]]:
+        """Removes the next batch from the queue and returns it.
+
+        Writes that were cancelled are dropped, and writes that have waited over `MAX_WAIT_S` fail.
+        """
         batch: list[_Waiting[W, R]] = []
-        size_bytes, oldest_s = 0, time.monotonic() - MAX_WAIT_S
+        size_bytes, earliest_arrival_s = 0, time.monotonic() - MAX_WAIT_S
         while self._waiting and len(batch) < self._max_writes and size_bytes < _MAX_BYTES:
-            if (each := self._waiting.popleft()).result.done():
+            if (queued := self._waiting.popleft()).result.done():
                 continue
-            if each.arrived_s < oldest_s:
-                each.result.set_exception(waited_too_long(MAX_WAIT_S))
+            if queued.arrived_s < earliest_arrival_s:
+                queued.result.set_exception(waited_too_long(MAX_WAIT_S))
             else:
-                batch.append(each)
-                size_bytes += each.write.ByteSize()
+                batch.append(queued)
+                size_bytes += queued.write.ByteSize()
         return batch

@@ -32,7 +32,12 @@ class Probed(NamedTuple):
 async def probe(
     channel: grpc.aio.Channel, target: str, deadline_s: float, *, may_be_starting: bool
 ) -> Probed:
-    """Asks a replica for its health. One that denies the call or has no health service counts as working."""
+    """Sends one health check to a replica, and returns the replica's health and zone.
+
+    A replica that denies the call or has no health service counts as working, since it has
+    answered. With `may_be_starting`, a failure is expected, and does not mark a routine trace as
+    failed.
+    """
     check: Any = channel.unary_unary(_CHECK, response_deserializer=HealthCheckResponse.FromString)
     try:
         with CallRecord(_CHECK) as record:
@@ -57,6 +62,7 @@ async def probe(
 
 
 def _read(response: HealthCheckResponse | None, trailers: dict[str, Any]) -> Probed:
+    """Returns the health and zone that a health check's response and trailers report."""
     zone = trailers.get(ZONE_TRAILER, b"").decode(errors="replace")
     if trouble := trailers.get(TROUBLE_TRAILER):
         return Probed(Health.TROUBLED, f"it cannot use: {trouble}", zone)

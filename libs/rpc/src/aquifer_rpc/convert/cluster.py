@@ -57,6 +57,7 @@ def broker_to_pb(broker: BrokerInfo) -> pb.Broker:
         broker_log_address=broker.broker_log_address,
         alive=broker.alive,
         log_dirs=broker.log_dirs,
+        # The level travels among the features, because the previous release would drop a new field.
         features=previous_release.with_level(broker.features, broker.level),
         previous_broker_epoch=None
         if broker.previous_broker_epoch < 0

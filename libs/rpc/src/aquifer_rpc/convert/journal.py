@@ -138,15 +138,16 @@ def log_from_pb(message: pb.CoordinatedLog) -> StoredLog:
 
 
 def logs_to_pb(logs: Iterable[StoredLog]) -> Iterator[pb.CoordinatedLog]:
-    """The messages for logs. A log with many producers takes several."""
+    """Yields the messages for logs. A log's producer snapshot is split into 1 MiB per message."""
     for log in logs:
+        # A log without a producer snapshot still needs one message.
         for start in range(0, len(log.producers) or 1, _SNAPSHOT_PART_BYTES):
             part = log.producers[start : start + _SNAPSHOT_PART_BYTES]
             yield log_to_pb(log._replace(producers=part))
 
 
 def logs_from_pb(messages: Iterable[pb.CoordinatedLog]) -> list[StoredLog]:
-    """Inverts `logs_to_pb`."""
+    """Converts messages to logs, joining the producer snapshot of a log that spans several messages."""
     logs = []
     for _, group in groupby(map(log_from_pb, messages), lambda log: log.key):
         parts = list(group)

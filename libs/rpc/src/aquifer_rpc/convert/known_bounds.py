@@ -1,4 +1,7 @@
-"""Converts the known bounds of logs to and from AuditService messages."""
+"""Converts the known bounds of logs to and from AuditService messages.
+
+A log's *known bounds* are its start and end offsets as the audit last knew them, with any losses.
+"""
 
 from typing import Final
 
@@ -25,7 +28,11 @@ def bounds_to_pb(topic_id: str, partition: int, version: int, known: KnownBounds
 
 
 def bounds_from_pb(message: pb.KnownBounds) -> KnownBounds:
-    """Converts a message to known bounds, and raises `InvalidRequestError` for an unknown basis or move."""
+    """Converts a message to known bounds.
+
+    Raises:
+        InvalidRequestError: The message's `basis`, or the `move` of a loss, has an unknown value.
+    """
     try:
         losses = tuple(
             Loss(

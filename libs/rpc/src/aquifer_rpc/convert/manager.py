@@ -1,4 +1,4 @@
-"""Values that brokers and the manager share <-> messages of `aquifer.manager.v1`."""
+"""Converts the values that brokers and the manager share to and from `aquifer.manager.v1` messages."""
 
 from dataclasses import asdict
 
@@ -30,8 +30,8 @@ def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:
 
 
 def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
-    minutes = config.HasField("remote_log_retention_minutes")
-    size_bytes = config.HasField("remote_log_retention_bytes")
+    has_minutes = config.HasField("remote_log_retention_minutes")
+    has_bytes = config.HasField("remote_log_retention_bytes")
     return TopicConfig(
         remote_storage_enable=config.remote_storage_enable,
         retention_ms=config.retention_ms,
@@ -41,8 +41,8 @@ def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
         remote_log_copy_disable=config.remote_log_copy_disable,
         expiration_paused=config.expiration_paused,
         is_linked=config.is_linked,
-        remote_log_retention_minutes=config.remote_log_retention_minutes if minutes else None,
-        remote_log_retention_bytes=config.remote_log_retention_bytes if size_bytes else None,
+        remote_log_retention_minutes=config.remote_log_retention_minutes if has_minutes else None,
+        remote_log_retention_bytes=config.remote_log_retention_bytes if has_bytes else None,
         rewrite=RewriteConfig(
             segment_bytes=config.rewrite.segment_bytes,
             index_interval_bytes=config.rewrite.index_interval_bytes,
@@ -59,7 +59,10 @@ def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
 
 
 def role_to_pb(role: PartitionRole) -> pb.LeaderPartition:
-    """An announced partition to its message; the list that holds it tells leaders from followers."""
+    """Converts a broker's role for a partition.
+
+    The message has no `is_leader`, because requests list leaders and followers separately.
+    """
     return pb.LeaderPartition(
         topic_id_partition=tip_to_pb(role.topic_id_partition),
         leader_epoch=role.leader_epoch,
@@ -110,7 +113,7 @@ def fetch_plan_from_pb(plan: pb.FetchPlan) -> FetchPlan:
                 producer_id=aborted.producer_id,
                 first_offset=aborted.first_offset,
                 last_offset=aborted.last_offset,
-                last_stable_offset=-1,
+                last_stable_offset=-1,  # The message does not carry it.
             )
             for aborted in plan.aborted_transactions
         ),

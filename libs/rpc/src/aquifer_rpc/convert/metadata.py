@@ -116,7 +116,7 @@ def retention_plan_to_pb(plan: RetentionPlan) -> pb.ListRetentionCandidatesRespo
 
 
 def retention_plan_from_pb(message: pb.ListRetentionCandidatesResponse) -> RetentionPlan:
-    moves = message.HasField("new_log_start_offset")
+    moves_log_start = message.HasField("new_log_start_offset")
     return RetentionPlan(
         candidates=tuple(
             RetentionCandidate(
@@ -125,7 +125,7 @@ def retention_plan_from_pb(message: pb.ListRetentionCandidatesResponse) -> Reten
             )
             for candidate in message.candidates
         ),
-        new_log_start_offset=message.new_log_start_offset if moves else None,
+        new_log_start_offset=message.new_log_start_offset if moves_log_start else None,
         remote_bytes=message.remote_bytes,
     )
 

@@ -1,4 +1,4 @@
-"""Partitions, lineages and isolation levels."""
+"""Converts partitions, lineages and isolation levels. A `tip` is a `TopicIdPartition`."""
 
 from collections.abc import Iterable, Mapping
 
@@ -32,7 +32,7 @@ def tip_from_pb(
 
 
 def lineage_to_pb(lineage: Mapping[int, int]) -> list[pb.LeaderEpochEntry]:
-    """Leader epoch -> start offset, to entries in ascending order."""
+    """Converts a mapping from leader epoch to start offset into entries, in ascending order."""
     return [
         pb.LeaderEpochEntry(epoch=epoch, start_offset=offset)
         for epoch, offset in sorted(lineage.items())
@@ -40,7 +40,7 @@ def lineage_to_pb(lineage: Mapping[int, int]) -> list[pb.LeaderEpochEntry]:
 
 
 def lineage_from_pb(entries: Iterable[pb.LeaderEpochEntry]) -> dict[int, int]:
-    """Entries to leader epoch -> start offset, ascending."""
+    """Converts entries into a mapping from leader epoch to start offset, in ascending order."""
     return dict(sorted((entry.epoch, entry.start_offset) for entry in entries))
 
 
@@ -49,7 +49,10 @@ def isolation_to_pb(level: IsolationLevel) -> pb.IsolationLevel.ValueType:
 
 
 def isolation_from_pb(number: int, field: str = "isolation_level") -> IsolationLevel:
-    """An isolation level from its enum; unspecified is READ_UNCOMMITTED."""
+    """Converts an isolation level, whose wire number is one more than Kafka's.
+
+    The number 0, which is unspecified, means READ_UNCOMMITTED.
+    """
     if number > len(IsolationLevel):
         raise InvalidRequestError(
             f"{field} has the unknown value {number}", metadata={"field": field}

@@ -1,4 +1,4 @@
-"""Values of read replicas <-> messages."""
+"""Converts what a read replica learns about its source cluster to and from protobuf."""
 
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
 from aquifer_core.cluster_metadata.read_replica import SourceRange, SourceTopic

@@ -1,4 +1,4 @@
-"""Replacements of remote segments <-> messages."""
+"""Converts replacements to and from protobuf. In one, a rewritten segment replaces its input segments."""
 
 from aquifer.metadata.v1 import segment_replacement_service_pb2 as pb
 from aquifer_core.capabilities.segment_replacement import Replacement

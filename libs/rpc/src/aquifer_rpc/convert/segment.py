@@ -1,4 +1,4 @@
-"""Remote log segments: names, metadata, updates, states, index types, manifests."""
+"""Converts remote log segments' ids, metadata, updates, states, index types and manifests."""
 
 from dataclasses import asdict
 
@@ -79,10 +79,10 @@ def segment_metadata_to_pb(metadata: RemoteLogSegmentMetadata) -> pb.RemoteLogSe
 def segment_metadata_from_pb(
     message: pb.RemoteLogSegmentMetadata, field: str = "metadata"
 ) -> RemoteLogSegmentMetadata:
-    """Segment metadata from its message.
+    """Converts a segment's metadata. `field` is the message's path, for error messages.
 
     Raises:
-        InvalidRequestError: a field is missing, or the values break a rule of
+        InvalidRequestError: A field is missing, or the values break a rule of
             `RemoteLogSegmentMetadata`.
     """
     segment_id = required(message, "segment_id", message.segment_id, field)

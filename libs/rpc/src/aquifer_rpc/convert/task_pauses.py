@@ -1,4 +1,4 @@
-"""Converts task pauses."""
+"""Converts pauses of the manager's tasks. A pause's target is a partition, or a topic by its name."""
 
 from collections.abc import Collection, Iterable
 
@@ -21,9 +21,9 @@ def task_pause_to_pb(pause: TaskPause) -> pb.TaskPause:
 
 
 def task_pause_from_pb(message: pb.TaskPause) -> TaskPause:
-    of_partition = message.HasField("partition")
+    targets_partition = message.HasField("partition")
     return TaskPause(
-        target=tip_from_pb(message.partition, "partition") if of_partition else message.topic,
+        target=tip_from_pb(message.partition, "partition") if targets_partition else message.topic,
         since_ms=message.since_ms,
         paused_by=message.paused_by,
         reason=message.reason,

@@ -35,7 +35,12 @@ def file_from_pb(message: pb.WalFile) -> WalFile:
 
 
 def report_to_pb(report: WalReport, max_files: int = _MAX_REPORTED_FILES) -> pb.WalReport:
-    """A report. If it has too many files for a message, a lower floor keeps the shortened list complete."""
+    """Converts a leader's report of the WAL files that its partition still needs.
+
+    The report promises to list every needed file up to the WAL epoch `floor`. If there are more
+    than `max_files`, only the oldest are sent, and `floor` is lowered below the first omitted file,
+    so that the promise still holds.
+    """
     files, floor = sorted(report.files), report.floor
     if len(files) > max_files:
         floor = min(floor, files[max_files].epoch - 1)
@@ -79,7 +84,11 @@ def pins_from_pb(message: ListWalPinsResponse) -> WalPins:
 async def verified_data(
     pieces: AsyncIterator[WirePiece | PutWalFileRequest], file: WalFileId, position: int
 ) -> AsyncGenerator[memoryview]:
-    """The data of consecutive pieces from `position`; raises `CorruptDataError`."""
+    """Yields the data of a WAL file's pieces, which must be consecutive from byte `position`.
+
+    Raises:
+        CorruptDataError: A piece has the wrong position or checksum.
+    """
     async for piece in pieces:
         if piece.position != position or crc32c(piece.data) != piece.crc32c:
             raise CorruptDataError(f"WAL file {file} was corrupted in transit at {position}")

@@ -18,7 +18,7 @@ _MAX_ADDRESSES: Final = 16
 
 
 async def resolved(address: str) -> set[str]:
-    """Returns each `ip:port` of a `host:port`, or none if the lookup fails."""
+    """Returns each `ip:port` of a `host:port` or `dns:` target, or an empty set if the lookup fails."""
     host, _, port = address.rpartition("/")[2].removeprefix("dns:").rpartition(":")
     hosts = []
     try:
@@ -32,25 +32,33 @@ async def resolved(address: str) -> set[str]:
 
 
 async def own_addresses(listen: str) -> tuple[str, ...]:
-    """Returns the addresses of a server in this process, beginning with the one that best identifies it."""
+    """Returns the addresses at which callers may know a server of this process, the best one first.
+
+    For a wildcard `listen` address, these are the machine's external IP addresses, then its host
+    name, then the loopback. Otherwise they are `listen` itself and the addresses that it resolves
+    to.
+    """
     host, _, port = listen.rpartition(":")
     if host in WILDCARD_HOSTS:
         name = f"{socket.gethostname()}:{port}"
-        found = [*sorted(await resolved(name)), *(f"{ip}:{port}" for ip in _interfaces())]
-        found = [*filter(is_exposed, found[:_MAX_ADDRESSES]), name, f"127.0.0.1:{port}"]
+        addresses = [*sorted(await resolved(name)), *(f"{ip}:{port}" for ip in _interfaces())]
+        addresses = [*filter(is_exposed, addresses[:_MAX_ADDRESSES]), name, f"127.0.0.1:{port}"]
     else:
-        found = [listen, *sorted(await resolved(listen))[:_MAX_ADDRESSES]]
-    return tuple(dict.fromkeys(found))
+        addresses = [listen, *sorted(await resolved(listen))[:_MAX_ADDRESSES]]
+    return tuple(dict.fromkeys(addresses))
 
 
 def _interfaces() -> Iterator[str]:
-    """Yields the IPv4 address of each interface, because many machines resolve their own name to
-    the loopback. See netdevice(7).
+    """Yields the IPv4 address of each network interface, on Linux only. See netdevice(7).
+
+    A lookup of the host name is not enough, because many machines resolve their own name to the
+    loopback.
     """
     if sys.platform != "linux":
         return
     with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as handle:
         for _, name in socket.if_nameindex():
             with suppress(OSError):
+                # A `struct ifreq` has 40 bytes, and the reply has the address in bytes 20 to 23.
                 answer = fcntl.ioctl(handle, _SIOCGIFADDR, name.encode().ljust(40, b"\0"))
                 yield socket.inet_ntoa(answer[20:24])
