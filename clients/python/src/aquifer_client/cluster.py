@@ -111,18 +111,21 @@ class ClusterMetadataClient:
         )
         if not configs.omitted:
             return configs.values
+        # The configs were too large for the response, so read them from a snapshot.
         try:
-            stored = await self._configs_in_snapshot(resource, name)
+            in_snapshot = await self._configs_in_snapshot(resource, name)
         except AquiferError as error:
             if validate_only:
                 raise
             text = f"the configs were changed, but could not be read back: {error.message}"
             raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
-        after = {**stored, **changes, **configs.values}
+        after = {**in_snapshot, **changes, **configs.values}
         return {key: value for key, value in after.items() if value is not None}
 
     async def describe_configs(self, resource: ConfigResource, name: str) -> dict[str, str]:
-        """Explicitly set values, without defaults or the tiering that `diskless.enable` implies.
+        """Returns the explicitly set configs, without defaults or the tiering that `diskless.enable` implies.
+
+        Configs that are too large for the response are read from a snapshot of the cluster.
 
         Raises:
             RemoteResourceNotFoundError: no such topic.
@@ -133,7 +136,7 @@ class ClusterMetadataClient:
         return configs.values
 
     async def _configs_in_snapshot(self, resource: ConfigResource, name: str) -> Mapping[str, str]:
-        """Reads configs from a snapshot.
+        """Returns the explicitly set configs of a topic or broker from a snapshot of the cluster.
 
         Stored by 0.2.0: configs beyond one message's size, which only the watch can carry.
         """

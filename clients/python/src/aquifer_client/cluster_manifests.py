@@ -1,4 +1,9 @@
-"""The calls around the cluster manifest that several services make."""
+"""Calls that several services make to export the cluster manifest or to wait for it.
+
+The cluster manifest is a snapshot of topics, configs and group offsets in the bucket, from which a
+lost database is rebuilt. The *mirror* is the bucket's copy of each shard's journal. A *round* is
+the journal entries of one database commit, and has a sequence number.
+"""
 
 import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -22,7 +27,12 @@ _MAX_BATCH: Final = 100_000
 
 
 class ExportedManifest(NamedTuple):
-    """A manifest, and the first message of its export. `data` is empty if it is unchanged or too large."""
+    """An exported cluster manifest.
+
+    Attributes:
+        summary: The first message of the export.
+        data: The manifest; empty if it is unchanged or too large.
+    """
 
     summary: pb.ExportManifestResponse
     data: bytes
@@ -30,21 +40,24 @@ class ExportedManifest(NamedTuple):
     async def await_mirror(
         self, list_objects: Callable[[], Awaitable[Iterable[MirrorObject]]], clock: Clock
     ) -> None:
-        """Waits until the mirror has the markers behind the manifest's group offsets (rule J9).
+        """Waits until the mirror has the transaction markers that committed the manifest's group offsets.
+
+        The summary names the round that each shard must have mirrored; 0 means none. This is rule
+        J9 in docs/internals/coordinator.md.
 
         Raises:
-            UnavailableError: It lacks some after five seconds.
+            UnavailableError: The mirror still lacks a round after five seconds.
         """
-        rounds = {
+        required_rounds = {
             FIRST_SHARD: self.summary.journal_sequence,
             **self.summary.other_journal_sequences,
         }
-        awaited = {shard: sequence for shard, sequence in rounds.items() if sequence}
+        awaited = {shard: sequence for shard, sequence in required_rounds.items() if sequence}
         for wait_s in _MIRROR_WAITS_S:
             if awaited:
-                for name in await list_objects():
-                    if name.last_sequence >= awaited.get(name.shard, math.inf):
-                        del awaited[name.shard]
+                for mirror_object in await list_objects():
+                    if mirror_object.last_sequence >= awaited.get(mirror_object.shard, math.inf):
+                        del awaited[mirror_object.shard]
             if not awaited:
                 return
             await clock.sleep(wait_s)
@@ -63,7 +76,15 @@ async def export_manifest(
     skip_unchanged: bool = False,
     is_awaited: bool = False,
 ) -> ExportedManifest | None:
-    """Calls `ExportManifest`, and returns None if there is nothing to store."""
+    """Has the metadata service export the cluster manifest. Returns None if there is nothing to store.
+
+    Args:
+        stored_sequence: The highest sequence number of the cluster's manifests in the bucket; 0 for
+            none.
+        skip_unchanged: Return a summary without data if the stored manifest is current.
+        is_awaited: Requests wait for this manifest, so it is exported even if the cluster has no
+            topic.
+    """
     export = metadata.export_manifest.within(_EXPORT_S)
     async with export.open(
         cluster_id=cluster_id,

@@ -88,6 +88,7 @@ def _check_address(text: str) -> None:
 
 
 def _tls(configs: Mapping[str, str]) -> TlsClientSettings | None:
+    """Returns the TLS settings, or None for plaintext if no property starts with `tls.`."""
     if not any(key.startswith("tls.") for key in configs):
         return None
     for given, lacking in ((_TLS_CERTIFICATE, _TLS_KEY), (_TLS_KEY, _TLS_CERTIFICATE)):

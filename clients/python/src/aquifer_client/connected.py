@@ -24,10 +24,10 @@ class Connection:
         self._channel: Channel | None = None
 
     def open(self, configs: Mapping[str, str]) -> Channel:
-        """Connects as configured.
+        """Parses the plugin's properties, and returns a new channel to the endpoints that they name.
 
         Raises:
-            InvalidConfigurationError: the properties are invalid, or it is already configured.
+            InvalidConfigurationError: the properties are invalid, or `open` was called before.
         """
         if self._channel is not None:
             raise InvalidConfigurationError("already configured; create a new instance")

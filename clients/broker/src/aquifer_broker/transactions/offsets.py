@@ -39,7 +39,14 @@ class TransactionalOffsets:
         member: tuple[MemberIdentity, int],
         add: bool,
     ) -> None:
-        """Stores offsets for a member and its generation. `add` stands in for AddOffsetsToTxn."""
+        """Stores a group's offsets as pending in the producer's ongoing transaction.
+
+        Args:
+            key: The transactional id.
+            member: The group member that commits, and its generation.
+            add: Whether to add the offsets to the transaction first, in place of the client's
+                AddOffsetsToTxn.
+        """
         if refusal := self._placement.refusal(group_id):
             raise TransactionError(refusal)
         with coordinator_errors():
@@ -54,13 +61,18 @@ class TransactionalOffsets:
                 if await self._log.stage_offsets(key, producer, group_id, offsets, coordination):
                     self._groups.note_offsets(group_id)
                     return
-            stored = await self._log.get(key)
-            if stored is None or stored.producer != producer:
-                transitions.owned_by(stored, producer)
+            # The producer has no ongoing transaction with offsets. If it has lost the transactional
+            # id, `owned_by` raises the more specific error.
+            transaction = await self._log.get(key)
+            if transaction is None or transaction.producer != producer:
+                transitions.owned_by(transaction, producer)
             raise TransactionError(ErrorCode.transaction_abortable)
 
     async def pending(self, group_id: str) -> set[tuple[str, int]]:
-        """The partitions whose offsets are unstable. Read the committed offsets afterwards."""
+        """Returns the partitions for which the group has pending (unstable) offsets.
+
+        The caller must read the committed offsets after this call, not before.
+        """
         with coordinator_errors():
             # A partition's previous owner may have passed validation with a write that is still in flight.
             async with self._groups.writing(group_id):

@@ -16,13 +16,17 @@ _MAX_CONNECTIONS: Final = 32
 
 
 class PeerPool:
-    """One connection per request in flight, so that a stalled partition does not delay other transactions."""
+    """Sends requests to other brokers, on one connection per request in flight.
+
+    A stalled partition therefore does not delay other transactions. A *lane* is the name under
+    which `PeerClient` keeps one connection to a broker.
+    """
 
     def __init__(self, peers: PeerClient, name: str) -> None:
         self._peers = peers
         self._name = name
         # A broker's lanes exist only while a request holds them.
-        self._idle: WeakValueDictionary[int, asyncio.LifoQueue[str]] = WeakValueDictionary()
+        self._idle_lanes: WeakValueDictionary[int, asyncio.LifoQueue[str]] = WeakValueDictionary()
 
     async def request(
         self, broker_id: int, api_key: ApiKey, version: int, values: Mapping[str, Any]
@@ -36,16 +40,17 @@ class PeerPool:
 
     @asynccontextmanager
     async def _peer(self, broker_id: int) -> AsyncIterator[Peer]:
-        idle = self._idle.get(broker_id)
-        if idle is None:
-            idle = self._idle[broker_id] = asyncio.LifoQueue()
+        """Yields a connection to the broker that no other request uses, waiting if all lanes are busy."""
+        idle_lanes = self._idle_lanes.get(broker_id)
+        if idle_lanes is None:
+            idle_lanes = self._idle_lanes[broker_id] = asyncio.LifoQueue()
             for number in range(_MAX_CONNECTIONS):
-                idle.put_nowait(f"{self._name} {number}")
-        lane = await idle.get()
+                idle_lanes.put_nowait(f"{self._name} {number}")
+        lane = await idle_lanes.get()
         try:
             yield self._peers.peer(broker_id, lane)
         finally:
-            idle.put_nowait(lane)
+            idle_lanes.put_nowait(lane)
 
 
 def by_topic(partitions: Iterable[TopicIdPartition]) -> list[tuple[str, list[int]]]:

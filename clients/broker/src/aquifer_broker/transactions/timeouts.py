@@ -12,10 +12,11 @@ from aquifer_broker.transactions import transitions
 class Timeouts:
     """Tracks the age of open transactions.
 
-    A clock that is ahead must not abort transactions, nor keep those that it dated open for days.
+    A wall clock that is ahead must not abort transactions early. Nor must a transaction stay open
+    for days because such a clock gave it a start time in the future.
 
-    So the age of a transaction is that by the expiry time, but at least the monotonic time for
-    which it has been seen here.
+    The age of a transaction is therefore measured with `expiry_time_ms`, the cautious wall time for
+    expiring things. It is at least the monotonic time since this broker first saw the transaction.
     """
 
     def __init__(self, clock: Clock) -> None:

@@ -37,6 +37,7 @@ from aquifer_broker.transactions.last_ended import Ended, LastEnded, Missed
 
 # The highest int16 is reserved for the marker that fences this epoch.
 LAST_EPOCH: Final = 2**15 - 2
+# The highest coordinator epoch that `with_own_epoch` gives to a transaction.
 _LAST_OWN_EPOCH: Final = 2**30
 # The most that a partition takes in a gRPC message, without its topic name.
 _PARTITION_BYTES: Final = 40
@@ -48,7 +49,7 @@ def needs_producer_id(current: Transaction | None) -> bool:
 
 
 def owned_by(current: Transaction | None, producer: ProducerIdentity) -> Transaction:
-    """Returns the state if the producer holds the id and may add to a transaction."""
+    """Returns `current` if the producer holds the transactional id and may add to a transaction."""
     if current is None or current.producer.producer_id != producer.producer_id:
         raise TransactionError(ErrorCode.invalid_producer_id_mapping)
     if current.producer.epoch != producer.epoch:
@@ -60,7 +61,13 @@ def owned_by(current: Transaction | None, producer: ProducerIdentity) -> Transac
 def initialize(
     current: Transaction, expected: ProducerIdentity, timeout_ms: int, spare_id: int
 ) -> Transaction:
-    """InitProducerId. An ongoing transaction is aborted instead, and the request must be repeated."""
+    """Returns the state after InitProducerId, which bumps the epoch unless the request is a retry.
+
+    An ongoing transaction is aborted instead, and the client must repeat the request.
+
+    Args:
+        expected: The producer id and epoch in the request; `NO_PRODUCER` for a new client.
+    """
     if expected not in (NO_PRODUCER, current.producer, current.previous_producer):
         raise TransactionError(ErrorCode.producer_fenced)
     _require_markers_written(current)
@@ -87,7 +94,11 @@ def add(
     cluster_version: int,
     now_ms: int,
 ) -> Transaction:
-    """AddPartitionsToTxn and AddOffsetsToTxn. The first of them starts the transaction.
+    """Returns the state after AddPartitionsToTxn or AddOffsetsToTxn. The first addition starts the transaction.
+
+    Args:
+        offsets: Whether the request adds group offsets.
+        cluster_version: A version of the cluster metadata that is no older than `partitions`.
 
     Raises:
         InvalidRequestError: The transaction would have too many partitions.
@@ -115,9 +126,16 @@ def end(
     bump_epoch: bool,
     spare_id: int,
 ) -> Transaction:
-    """EndTxn. Protocol version 2 bumps the epoch, and may abort a transaction that never started."""
+    """Returns the state after EndTxn.
+
+    Args:
+        bump_epoch: Whether the client uses transaction protocol version 2, which bumps the epoch
+            and may abort a transaction that never started.
+    """
     prepared = Phase.PREPARE_COMMIT if commit else Phase.PREPARE_ABORT
     completed = Phase.COMPLETE_COMMIT if commit else Phase.COMPLETE_ABORT
+    # A request with the identity from before the last bump is a retry, or the producer has not
+    # learned of a timeout or an InitProducerId.
     if (
         bump_epoch
         and current is not None
@@ -153,8 +171,11 @@ def time_out(current: Transaction, spare_id: int) -> Transaction:
 
 
 def complete(current: Transaction, ended: Mapping[TopicIdPartition, Ended | Missed]) -> Transaction:
-    """Every partition of a prepared transaction has its marker, or is deleted; `ended` says where
-    the transaction is in them.
+    """Returns the completed state of a prepared transaction whose partitions all have their marker or are deleted.
+
+    Args:
+        ended: For each partition, where the transaction is in its log, or the marker that it missed
+            because it was deleted. This is added to `last_ended`.
     """
     previous = current.previous_producer
     return replace(
@@ -170,11 +191,13 @@ def complete(current: Transaction, ended: Mapping[TopicIdPartition, Ended | Miss
 
 
 def with_own_epoch(prepared: Transaction) -> Transaction:
-    """Gives a transaction that was just prepared a coordinator epoch of its own, so that a cluster
-    manifest can take its decision at once.
+    """Gives a transaction that was just prepared a coordinator epoch of its own.
 
-    Half of the epochs are kept for takeovers. Beyond those, each manifest first waits a second for
-    the markers.
+    That epoch distinguishes its markers from the producer's earlier ones, so a cluster manifest can
+    record the outcome at once.
+
+    The upper half of the epochs is reserved for takeovers by another coordinator. There the
+    transaction is returned unchanged, and each manifest first waits a second for the markers.
     """
     if (epoch := prepared.coordinator_epoch + 1) > _LAST_OWN_EPOCH:
         return prepared
@@ -184,8 +207,9 @@ def with_own_epoch(prepared: Transaction) -> Transaction:
 def prepared_again(
     current: Transaction, missed: Missed, partitions: Collection[TopicIdPartition]
 ) -> Transaction:
-    """An earlier transaction as if it were prepared, to send the marker that partitions have
-    missed. It is never stored.
+    """Returns an earlier transaction as if it were prepared, to send the marker that `partitions` have missed.
+
+    The result is never stored.
     """
     return replace(
         current,
@@ -208,6 +232,10 @@ def _bumped(current: Transaction, spare_id: int) -> ProducerIdentity:
 
 
 def _prepare_with_bump(current: Transaction, phase: Phase, spare_id: int) -> Transaction:
+    """Moves the transaction to a prepared phase and bumps the producer epoch.
+
+    The markers keep the old producer id with the next epoch, even if the bump takes a new id.
+    """
     return replace(
         current,
         phase=phase,

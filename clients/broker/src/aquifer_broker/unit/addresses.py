@@ -1,4 +1,9 @@
-"""Gives each worker of a unit its own ports: the configured ones, plus its number."""
+"""Gives each worker of a unit its own ports: the configured ports plus the worker's number.
+
+A *unit* is a group of stateless brokers that are forked from one process and share one
+configuration. Each of them is a *worker*. Besides its Kafka listeners, a broker may have an address
+for its gRPC log service.
+"""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -16,13 +21,13 @@ _LISTENERS: Final = "listeners"
 _ADVERTISED: Final = "advertised.listeners"
 _LOG_LISTENER: Final = "aquifer.broker.log.service.listener"
 _LOG_ADVERTISED: Final = "aquifer.broker.log.service.advertised"
-_EVERYWHERE: Final = frozenset({"", "0.0.0.0", "::"})
+_WILDCARD_HOSTS: Final = frozenset({"", "0.0.0.0", "::"})
 _MAX_PORT: Final = 65_535
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Address:
-    """One address in the value of `key`. That of the log service has no listener name."""
+    """One address in the value of the setting `key`. `name` is the listener name, and is empty for the log service."""
 
     key: str
     host: str
@@ -30,7 +35,7 @@ class _Address:
     name: str = ""
 
     def text(self, worker: int = 0) -> str:
-        """The address of a worker. Port 0 stays, because it already picks a free port for each."""
+        """Formats the address of a worker. Port 0 is kept, because it picks a free port for each worker."""
         address = format_host_port(self.host, self.port and self.port + worker)
         return f"{self.name}://{address}" if self.name else address
 
@@ -43,14 +48,19 @@ def worker_configs(config: BrokerConfig) -> list[BrokerConfig]:
     """
     bound = _addresses(config, _LISTENERS, config.listeners, _LOG_LISTENER)
     advertised = _addresses(config, _ADVERTISED, config.advertised_listeners, _LOG_ADVERTISED)
-    _check_ports(bound, config.workers, lambda hosts: len(hosts) == 1 or bool(hosts & _EVERYWHERE))
+    _check_ports(
+        bound, config.workers, lambda hosts: len(hosts) == 1 or bool(hosts & _WILDCARD_HOSTS)
+    )
     _check_ports(advertised, config.workers, lambda hosts: len(hosts) == 1)
-    return [_moved(config, bound + advertised, worker) for worker in range(config.workers)]
+    return [
+        _config_of_worker(config, bound + advertised, worker) for worker in range(config.workers)
+    ]
 
 
 def _addresses(
     config: BrokerConfig, key: str, listeners: Sequence[Listener], log_key: str
 ) -> list[_Address]:
+    """Returns the addresses of the listeners in the setting `key`, and the log service's in `log_key` if set."""
     addresses = [
         _Address(key=key, name=listener.name, host=listener.host, port=listener.port)
         for listener in listeners
@@ -64,6 +74,12 @@ def _addresses(
 def _check_ports(
     addresses: Sequence[_Address], workers: int, is_one_host: Callable[[set[str]], bool]
 ) -> None:
+    """Raises `InvalidConfigurationError` if the workers' port ranges would overlap or pass 65535.
+
+    Args:
+        is_one_host: Says whether the host names of two addresses mean the same host, so that their
+            ports could collide.
+    """
     fixed = sorted((address for address in addresses if address.port), key=attrgetter("port"))
     for address in fixed:
         if address.port + workers - 1 > _MAX_PORT:
@@ -79,8 +95,14 @@ def _check_ports(
             raise refusal(high.key, high.text(), remedy)
 
 
-def _moved(config: BrokerConfig, addresses: Sequence[_Address], worker: int) -> BrokerConfig:
-    """Changes the properties too, because dynamic settings are parsed with them, and DescribeConfigs shows them."""
+def _config_of_worker(
+    config: BrokerConfig, addresses: Sequence[_Address], worker: int
+) -> BrokerConfig:
+    """Returns the configuration with every address moved to the worker's port.
+
+    The raw properties change too, because dynamic settings are parsed together with them, and
+    DescribeConfigs shows them.
+    """
     changes = {
         key: ",".join(address.text(worker) for address in addresses if address.key == key)
         for key in (_LISTENERS, _ADVERTISED, _LOG_LISTENER, _LOG_ADVERTISED)

@@ -1,4 +1,7 @@
-"""Forks the workers of a unit, and supervises them in the parent."""
+"""Forks the workers of a unit, and supervises them in the parent process.
+
+A *unit* is a group of stateless brokers that share one configuration. Each of them is a *worker*.
+"""
 
 import os
 import socket
@@ -27,11 +30,13 @@ class Worker(NamedTuple):
 
 
 def fork_workers(config: BrokerConfig) -> Worker:
-    """Returns in each worker. The parent exits here when the unit has stopped. Call it before starting threads.
+    """Forks the workers, and returns in each of them. Call it before starting threads.
 
-    The parent holds the scratch space in `log.dirs`, and gives each worker a folder of it. So no other broker
-    can use the space, and a start removes what a unit of any size has left. Without `log.dirs`, each worker
-    makes a temporary directory.
+    The parent never returns: it supervises the workers, and exits when the unit has stopped.
+
+    The parent holds the scratch space in `log.dirs`, and gives each worker a folder in it. So no
+    other broker can use the space, and a start removes what an earlier unit of any size has left.
+    Without `log.dirs`, each worker makes a temporary directory.
 
     Raises:
         InvalidConfigurationError: The ports or the log dirs cannot be used.
@@ -39,15 +44,22 @@ def fork_workers(config: BrokerConfig) -> Worker:
     configs, unit = worker_configs(config), unit_name(config)
     with scratch_dirs(config.log_dirs) if config.log_dirs else nullcontext(()) as scratch:
         outcome = WorkerProcesses(config.workers, stop_s=_STOP_S).run()
+    # `run` returns an exit code in the parent, and the worker's heartbeat in a worker.
     if isinstance(outcome, int):
         sys.exit(outcome)
     name = f"worker-{outcome.number}"
-    own = replace(configs[outcome.number], log_dirs=tuple(path / name for path in scratch))
-    return Worker(own, f"{unit}-{name}", outcome)
+    worker_config = replace(
+        configs[outcome.number], log_dirs=tuple(path / name for path in scratch)
+    )
+    return Worker(worker_config, f"{unit}-{name}", outcome)
 
 
 def unit_name(config: BrokerConfig) -> str:
-    """Names a unit in telemetry. Its advertised address is unique in the cluster, and outlives its processes."""
+    """Returns the name of a unit in telemetry.
+
+    Unless the environment gives one, it is the first advertised address, which is unique in the
+    cluster and outlives the unit's processes. With port 0 it is the host name and process id.
+    """
     if given := instance_id_in_environment():
         return given
     listener = config.advertised_listeners[0]

@@ -1,4 +1,4 @@
-"""Client of the journal's mirror in the storage service."""
+"""Client of the journal's mirror, which is its copy in the bucket, through the storage service."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -45,7 +45,7 @@ class GrpcJournalMirror:
             )
 
     async def delete_each(self, names: Sequence[MirrorObject]) -> dict[MirrorObject, str]:
-        """Deletes objects with one call, and returns the cause for each that is left."""
+        """Deletes objects with one call, and returns the cause of failure for each object that remains."""
         response = await self._storage.delete_mirror_objects(
             cluster_id=self._cluster_id, names=map(mirror_object_to_pb, names), allow_partial=True
         )

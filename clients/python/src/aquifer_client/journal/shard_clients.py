@@ -19,7 +19,7 @@ class ShardClients(AbstractAsyncContextManager["ShardClients"]):
     """
 
     def __init__(self, store: JournalStore, settings: GrpcClientSettings) -> None:
-        """The clients send the cluster identity that is current now."""
+        """Captures the current context, so that clients made later send the cluster identity of this moment."""
         self.store: Final = store
         self._settings = settings
         self._context = copy_context()
@@ -34,8 +34,10 @@ class ShardClients(AbstractAsyncContextManager["ShardClients"]):
         return shard in self._clients and self._clients[shard].is_troubled
 
     async def ping(self, address: str, deadline_s: float) -> None:
-        """Raises `AquiferError` unless a coordinator answers on a new connection, since an old one
-        may be broken by itself.
+        """Raises `AquiferError` unless the coordinator at `address` answers a health check.
+
+        It uses a new connection, because an old one may be broken although the coordinator is
+        healthy.
         """
         settings = self._settings.model_copy(update={"private_connection": True})
         async with self._context.run(connect, address, settings=settings) as channel:

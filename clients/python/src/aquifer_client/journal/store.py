@@ -1,4 +1,9 @@
-"""Client of the journal in the metadata service."""
+"""Client of the journal in the metadata service.
+
+A shard's journal records which batch got which offset, in *rounds* of one database commit each. Its
+*head* is the sequence number and hash of the latest round. A *checkpoint* is the state of the
+shard's logs at one round. A coordinator writes both under its *lease* on the shard.
+"""
 
 from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from contextlib import aclosing
@@ -59,7 +64,7 @@ class GrpcJournalStore:
     def claim_blocking(
         self, owner: str, address: str, problem: str, impediment: str, shards: ShardClaim
     ) -> None:
-        """As `claim`, for a thread that must not depend on the event loop."""
+        """Makes the same call as `claim`, but blocks, for a thread that must not depend on the event loop."""
         request = _claim_request(owner, address, problem, impediment, shards)
         path = self._metadata.claim_shards.method.path
         self._metadata.channel.call_blocking(
@@ -70,17 +75,23 @@ class GrpcJournalStore:
         await self._metadata.release_shard.within(_CLAIM_DEADLINE_S)(lease=lease_to_pb(lease))
 
     async def append(self, lease: Lease, previous: Head, added: Round | None) -> bool:
-        held = lease_to_pb(lease)
+        """Appends the round `added` after the head `previous`. If `added` is None, only checks the
+        lease and the head.
+
+        Returns the metadata service's report of whether the database is protected against losing
+        commits.
+        """
+        lease_message = lease_to_pb(lease)
         head = pb.JournalHead(sequence=previous.sequence, hash=previous.hash)
         if added is None:
             checked = await self._metadata.sync_journal_head.within(_DEADLINE_S)(
-                lease=held, head=head
+                lease=lease_message, head=head
             )
             return checked.is_protected
-        stored = await self._metadata.append_round.within(_DEADLINE_S)(
-            lease=held, previous=head, round=added.data
+        appended = await self._metadata.append_round.within(_DEADLINE_S)(
+            lease=lease_message, previous=head, round=added.data
         )
-        return stored.is_protected
+        return appended.is_protected
 
     async def require_round(self, shard: int, sequence: int) -> None:
         await self._metadata.require_round.within(_DEADLINE_S)(shard=shard, sequence=sequence)
@@ -110,6 +121,7 @@ class GrpcJournalStore:
         return [chunk_from_pb(chunk) for chunk in response.chunks]
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
+        """Stores a checkpoint. It is streamed in parts, each of which repeats the common fields."""
         common = pb.PutCheckpointRequest(
             lease=lease_to_pb(lease),
             sequence=checkpoint.sequence,

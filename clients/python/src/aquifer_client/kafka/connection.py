@@ -21,7 +21,7 @@ CONNECTION_ERRORS: Final = (OSError, errors.KafkaError)
 """What connecting, logging in or sending may raise. `OSError` includes timeouts and the errors of TLS."""
 
 _MAX_IDLE_MS: Final = 10_000
-"""A proxy answers keepalive probes even for a connection that it has forgotten."""
+"""Idle connections are closed, because a proxy answers keepalive probes even for one that it has forgotten."""
 
 
 class Connection(AIOKafkaConnection):  # type: ignore[misc]
@@ -44,10 +44,13 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc]
     async def ask(
         self, request: str, fields: Mapping[str, Untyped], *, close_if_cancelled: bool = True
     ) -> Untyped:
-        """Sends a request once. It has kio's name and fields, with mappings for nested entities.
+        """Sends a request once, and returns the response.
 
-        A broker answers in order, so later responses would wait behind one that has not come. A timeout therefore
-        closes the connection, and so does a cancellation by default. That fails all requests in flight.
+        `request` and `fields` use kio's names, with mappings for nested entities.
+
+        A broker answers in order, so later responses would wait behind one that has not come. A
+        timeout therefore closes the connection, and so does a cancellation by default. Closing
+        fails all requests in flight.
 
         Raises:
             UnsupportedError: The broker is too old.
@@ -95,9 +98,9 @@ class ConnectionPool:
         return address in self._connections and bool(self._connections[address].connected())
 
     async def connection(self, address: Address, token: str | None = None) -> Connection:
-        """Returns the connection to an address, or raises one of `CONNECTION_ERRORS`.
+        """Returns the open connection to an address, or opens one. Raises one of `CONNECTION_ERRORS` if that fails.
 
-        aiokafka cannot re-authenticate, so another OAuth `token` takes a new connection.
+        aiokafka cannot re-authenticate, so a connection with a different OAuth `token` is replaced.
         """
         async with self._opening.hold(address):
             if self.is_open(address) and self._connections[address].token == token:
@@ -123,8 +126,10 @@ class ConnectionPool:
 
 
 class _OAuthExchange(OAuthAuthenticator):  # type: ignore[misc]
-    """The OAUTHBEARER exchange. aiokafka takes a refusal for success; the broker sends its error
-    once that is acknowledged (RFC 7628).
+    """An OAUTHBEARER exchange that notices a refusal, which aiokafka's own mistakes for success.
+
+    The broker sends its error only after the client has acknowledged the refusal with the byte 0x01
+    (RFC 7628).
     """
 
     async def step(self, payload: bytes | None) -> Any:
