@@ -1,4 +1,8 @@
-"""Translates Kafka's client security properties, under Java's or librdkafka's names, for aiokafka and librdkafka."""
+"""Translates Kafka's client security properties, under Java's or librdkafka's names, for aiokafka and librdkafka.
+
+`unused` holds the properties that have not been read yet. A `take` function removes those that it
+reads.
+"""
 
 # Lets `inspect.signature` read annotations whose names only type checkers import.
 from __future__ import annotations
@@ -52,9 +56,9 @@ _MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
 
 
 def security_arguments(properties: Mapping[str, str]) -> dict[str, Any]:
-    """Keyword arguments for any aiokafka client.
+    """Returns the security properties as keyword arguments for any aiokafka client.
 
-    Reads the stores, so call it again to pick up renewed certificates.
+    It reads the trust store and key store, so call it again to pick up renewed certificates.
 
     Raises:
         InvalidConfigurationError: a property is invalid or would have no effect. The message has no secret.
@@ -76,12 +80,13 @@ def security_arguments(properties: Mapping[str, str]) -> dict[str, Any]:
 
 
 def librdkafka_security(properties: Mapping[str, str]) -> dict[str, Any]:
-    """Properties for any librdkafka client.
+    """Returns the security properties in the form that any librdkafka client takes.
 
-    Those that `security_arguments` does not support are passed on for librdkafka to check.
+    Properties that this module does not translate are passed on for librdkafka to check, unless
+    they have no effect with the security protocol.
 
     With OAuth, `oauth_cb` is the source of tokens, unless `sasl.oauthbearer.method` selects
-    librdkafka's own.
+    librdkafka's own source.
 
     Raises:
         InvalidConfigurationError: a property is invalid. The message has no secret.
@@ -101,8 +106,10 @@ def librdkafka_security(properties: Mapping[str, str]) -> dict[str, Any]:
         and METHOD not in unused
     ):
         translated |= {"sasl.mechanism": _OAUTH, "oauth_cb": _take_tokens(unused)}
-    idle = unused_prefixes(protocol)
-    return translated | {key: value for key, value in unused.items() if not key.startswith(idle)}
+    ineffective_prefixes = unused_prefixes(protocol)
+    return translated | {
+        key: value for key, value in unused.items() if not key.startswith(ineffective_prefixes)
+    }
 
 
 def unused_prefixes(protocol: str) -> tuple[str, ...]:
@@ -123,6 +130,11 @@ def check_spelling(key: str) -> None:
 
 
 def _protocol_and_rest(properties: Mapping[str, str]) -> tuple[str, dict[str, str]]:
+    """Returns the security protocol, and the other properties under Java's names.
+
+    Properties that only concern Java's client are dropped. A misspelled key, or one that names
+    custom Java code, raises `InvalidConfigurationError`.
+    """
     unused = {}
     for key, value in properties.items():
         if _JAVA_CODE.fullmatch(key):
@@ -163,7 +175,11 @@ def _take_tokens(unused: dict[str, str]) -> TokenSource:
 
 
 def _take_login(unused: dict[str, str]) -> list[str]:
-    """The mechanism, user name and password."""
+    """Returns the mechanism, user name and password of a PLAIN or SCRAM login.
+
+    It removes their properties from `unused`, and also those of Kerberos and OAuth, which have no
+    effect.
+    """
     options = _take_jaas_options(unused)
     if "sasl.mechanism" not in unused:
         raise invalid("sasl.mechanism", "is missing; set it to the listener's mechanism")

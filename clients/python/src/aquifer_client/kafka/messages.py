@@ -1,6 +1,7 @@
-"""Encodes requests and decodes responses with kio. No Python client has the admin requests of share groups.
+"""Encodes Kafka requests and decodes responses with kio, a library of the protocol's schemas.
 
-Import this module on use: kio would slow down the start of every command.
+kio is used because no Python client has the admin requests of share groups. Import this module on
+use: kio would slow down the start of every command.
 """
 
 import dataclasses
@@ -71,7 +72,11 @@ class Request:
         self._fields = fields
 
     def prepare(self, versions: Mapping[int, tuple[int, int]]) -> Request:
-        """Chooses a version within the broker's range, or raises `UnsupportedError`."""
+        """Chooses the preferred version that the broker supports, or raises `UnsupportedError`.
+
+        `versions` has the broker's lowest and highest version by API key. aiokafka reads the
+        upper-case attributes that this method sets.
+        """
         lowest, highest = versions.get(self.API_KEY, (0, -1))
         usable = [version for version in _VERSIONS[self._name] if lowest <= version <= highest]
         if not usable:
@@ -84,8 +89,10 @@ class Request:
         return self
 
     def _decode(self, body: io.BytesIO) -> Any:
-        """Returns the response, or the error for one that cannot be read. aiokafka would take an
-        exception for a closed connection.
+        """Returns the response, or an `UnreadableError` if it cannot be parsed.
+
+        The error is returned and not raised, because aiokafka would mistake an exception for a
+        closed connection.
         """
         schema, position = load_response_from_request(self._schema), body.tell()
         try:
@@ -116,18 +123,20 @@ class Request:
 
 
 def _entity(schema: Any, fields: Mapping[str, Any]) -> Any:
+    """Builds the kio entity `schema` from its fields, converting the mappings in arrays to nested entities."""
     values = dict(fields)
-    for name, item in _nested(schema).items():
+    for name, item in _array_item_types(schema).items():
         if values[name] is not None:
             values[name] = tuple(_entity(item, entry) for entry in values[name])
     return schema(**values)
 
 
 @functools.cache
-def _nested(schema: Any) -> dict[str, Any]:
-    """The item type of each field that is an array of entities."""
+def _array_item_types(schema: Any) -> dict[str, Any]:
+    """Returns the item type of each field of `schema` that is an array of entities, by field name."""
     found = {}
     for name, hint in typing.get_type_hints(schema).items():
+        # A nullable array is a union, so the hint's arguments are candidates too.
         for array in (hint, *typing.get_args(hint)):
             if typing.get_origin(array) is tuple:
                 item = typing.get_args(array)[0]

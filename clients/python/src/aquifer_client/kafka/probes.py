@@ -1,4 +1,8 @@
-"""Finds out what a cluster hides from a user. Kafka's listings omit that silently, but a request by name is refused."""
+"""Finds out whether a cluster's ACLs hide resources from a user.
+
+Kafka's listings silently omit what the user may not describe, but a request for a specific name is
+refused. So these functions ask about sample names.
+"""
 
 from contextlib import suppress
 from typing import Any, Final
@@ -10,14 +14,17 @@ from aquifer_core.text.patterns import alternatives
 from aquifer_client.kafka.brokers import Ask
 
 SAMPLE: Final = "aquifer-link-probe"
-"""Completes the start of a pattern to a name that no ACL has."""
+"""Appended to the literal prefix of a pattern, to make a name that no ACL mentions."""
 
 _MAX_NAMES: Final = 1_000
 _ANY: Final = 1
 
 
 async def hides_groups(ask: Ask, pattern: str) -> bool:
-    """Whether ListGroups may omit groups that match a pattern. It omits none for a user who may describe the cluster.
+    """Returns whether ListGroups may omit groups that match a pattern.
+
+    That is so if the user is denied a sample group of the pattern, and may not describe the cluster
+    either. ListGroups omits nothing for a user who may describe the cluster.
 
     `ask` sends a request to any broker.
     """
@@ -25,7 +32,8 @@ async def hides_groups(ask: Ask, pattern: str) -> bool:
     response = await ask("offset_fetch", groups=groups, require_stable=False)
     if not any(map(is_denied, response.groups)):
         return False
-    # Second, because Kafka logs this refusal as an error.
+    # DescribeAcls tests the right to describe the cluster. It is sent only when needed, because
+    # Kafka logs its refusal as an error.
     with suppress(InvalidRequestError):  # The cluster has no such request, and so no ACLs.
         response = await ask(
             "describe_acls",
@@ -47,7 +55,11 @@ def is_denied(group: Any) -> bool:
 
 
 def samples(pattern: str) -> dict[str, bool]:
-    """Returns a name for each alternative of a pattern, and whether the pattern has that name itself."""
+    """Returns a name to probe for each `|` alternative of a regular expression.
+
+    A literal alternative gives itself, and maps to True. Any other gives its literal prefix
+    followed by `SAMPLE`, and maps to False. An empty alternative gives no name.
+    """
     parts = list(alternatives(pattern))[:_MAX_NAMES]
     return {
         part.start if part.is_name else part.start + SAMPLE: part.is_name

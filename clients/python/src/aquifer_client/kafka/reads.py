@@ -1,7 +1,8 @@
-"""The reading requests that several users send.
+"""Read-only Kafka requests that several parts of the project share.
 
-Each function sends one request, once, and returns the rows of the response with their error codes. What a code means,
-and its remedy, depends on the user. A partition that the broker omits has no row.
+Each function sends one request through `ask`, without a retry, and returns the rows of the response
+with their error codes. The caller decides what a code means and what its remedy is. A partition
+that the broker omits has no row.
 """
 
 from collections import defaultdict
@@ -38,7 +39,7 @@ GROUP_RESOURCE: Final = 32
 
 
 class KafkaPartition(NamedTuple):
-    """A partition, and what its user knows about it.
+    """A partition, and what the caller knows about it.
 
     Attributes:
         topic_id: Fetch needs the id. The other requests name the topic.
@@ -128,7 +129,10 @@ async def list_offsets(
 async def epoch_ends(
     ask: Ask, epochs: Mapping[KafkaPartition, int]
 ) -> dict[KafkaPartition, EpochEndOffset]:
-    """Finds the leader's last epoch up to the given one, and its end offset. Both are -1 if they are unknown."""
+    """Returns, for each partition, the leader's last epoch at or below the given one, and its end offset.
+
+    Both are -1 if the leader does not know them.
+    """
 
     def entry(partition: KafkaPartition) -> dict[str, int]:
         return {

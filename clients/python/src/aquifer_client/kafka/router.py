@@ -1,4 +1,8 @@
-"""Finds the brokers of a Kafka cluster, and sends each request to the brokers that it concerns."""
+"""Finds the brokers of a Kafka cluster, and sends each request to the brokers that it concerns.
+
+A *key* is what a request asks about, such as a partition or a group. `Results` maps each key to its
+result or its error.
+"""
 
 import asyncio
 import itertools
@@ -81,14 +85,18 @@ class Router:
         self.responsive = None
 
     async def ask_any(self, request: str, **fields: Untyped) -> Untyped:
-        """Asks the broker that answered last. If that fails, it asks the others, and the first response counts."""
+        """Sends a request that any broker can answer, and returns the first response.
+
+        The broker that answered last is tried alone. If it fails, the others are tried in
+        concurrent groups. If all fail, one of their errors is raised.
+        """
 
         async def ask(address: Address) -> tuple[Address, Untyped]:
             return address, await self.ask(address, request, **fields)
 
         failures: list[AquiferError] = []
-        for wave in self._waves():
-            tasks = [asyncio.create_task(ask(address)) for address in wave]
+        for addresses in self._address_groups():
+            tasks = [asyncio.create_task(ask(address)) for address in addresses]
             try:
                 for done in asyncio.as_completed(tasks):
                     try:
@@ -101,7 +109,7 @@ class Router:
                 for task in tasks:
                     task.cancel()
                 await asyncio.gather(*tasks, return_exceptions=True)
-        # What a broker said tells more than another's silence.
+        # An error from a broker that was reached is more informative than an `UnreachableError`.
         raise min(failures, key=lambda error: isinstance(error, UnreachableError))
 
     async def describe(self, names: Iterable[str] | None) -> MetadataResponse:
@@ -133,7 +141,7 @@ class Router:
             if isinstance(place, AquiferError):
                 return dict.fromkeys(keys, place)
             async with slots:
-                return _complete(keys, await self._ask_in_parts(place, keys, ask), if_omitted)
+                return _with_every_key(keys, await self._ask_in_parts(place, keys, ask), if_omitted)
 
         answers = await gather_all(itertools.starmap(ask_at, keys_by_place.items()))
         return {key: result for answer in answers for key, result in answer.items()}
@@ -144,7 +152,10 @@ class Router:
         locate: Callable[[list[K]], Awaitable[Results[K, Address]]],
         ask: AskAbout[K, V],
     ) -> Results[K, V]:
-        """Asks the leaders or coordinators that `locate` finds. Each retry locates its keys anew, as they may move."""
+        """Asks about each key at the leader or coordinator that `locate` finds, and retries until the timeout.
+
+        Each retry locates its keys again, because they may have moved.
+        """
 
         async def attempt(pending: list[K]) -> Results[K, V]:
             return await self.at_brokers(await locate(pending), ask)
@@ -164,7 +175,7 @@ class Router:
         pending, failures = list(keys), 0
         while pending:
             try:
-                results |= _complete(pending, await attempt(pending), _OMITTED)
+                results |= _with_every_key(pending, await attempt(pending), _OMITTED)
             except AquiferError as error:
                 results |= dict.fromkeys(pending, error)
             pending = [key for key in pending if isinstance(results[key], UnavailableError)]
@@ -174,17 +185,20 @@ class Router:
             await asyncio.sleep(_BACKOFF.delay_s(failures))
         return results
 
-    def _waves(self) -> list[list[Address]]:
+    def _address_groups(self) -> list[list[Address]]:
         """Splits the addresses into groups that are tried at once. The broker that answered last is tried alone."""
-        waves = [[self.responsive]] if self.responsive else []
+        first = [[self.responsive]] if self.responsive else []
         others = [address for address in self.addresses() if address != self.responsive]
         size = self._limits.max_tried_at_once
-        return waves + [others[start : start + size] for start in range(0, len(others), size)]
+        return first + [others[start : start + size] for start in range(0, len(others), size)]
 
     async def _ask_in_parts[K, V](
         self, address: Address, keys: list[K], ask: AskAbout[K, V]
     ) -> Results[K, V]:
-        """Asks a broker about its keys, a part at a time. A failure is also the result of the keys not yet sent."""
+        """Asks a broker about its keys, in consecutive requests of at most `max_keys_per_request` keys.
+
+        If a request fails, its error is the result of its keys and of all keys not yet sent.
+        """
         results: Results[K, V] = {}
         size = self._limits.max_keys_per_request
         for start in range(0, len(keys), size):
@@ -195,7 +209,7 @@ class Router:
         return results
 
 
-def _complete[K, V](keys: list[K], results: Results[K, V], if_omitted: str) -> Results[K, V]:
-    """Returns a result for exactly these keys."""
+def _with_every_key[K, V](keys: list[K], results: Results[K, V], if_omitted: str) -> Results[K, V]:
+    """Returns the results of exactly these keys, with an `UnavailableError` for each key that has none."""
     omitted = UnavailableError(if_omitted)
     return {key: results.get(key, omitted) for key in keys}

@@ -1,7 +1,7 @@
-"""Single Kafka requests, whose failures become errors with a cause and a remedy.
+"""Sends single Kafka requests, and turns their failures into errors with a cause and a remedy.
 
-librdkafka reports a refused connection or login only as a timeout. Import this module on use: kio would slow down
-the start of every command.
+It does not use librdkafka, which reports a refused connection or login only as a timeout. Import
+this module on use: kio would slow down the start of every command.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from aquifer_core.text.escaping import shortened
 from aquifer_client.kafka.brokers import CLIENT_ID, Address, UnreachableError, Untyped, address_text
 from aquifer_client.kafka.connection import CLOSED_ERRORS, ConnectionPool
 
-# It would be printed for every connection, and only a user who set SASL_PLAINTEXT can get it.
+# aiokafka would print this warning for every connection, and only to a user who chose SASL_PLAINTEXT.
 logging.getLogger("aiokafka.conn").addFilter(lambda record: "in the clear" not in str(record.msg))
 
 
@@ -48,9 +48,13 @@ class Connections[L: Login]:
         if_silent: str = "check the address, or increase --timeout",
         has_login_options: bool = True,
     ) -> None:
-        """The keyword arguments go into the remedies of errors.
+        """Creates the connection pool. The keyword arguments only affect the remedies in error messages.
 
-        Without `has_login_options`, only a file sets the login.
+        Args:
+            address_option: The option with which the user sets the broker's address.
+            if_silent: The remedy for a broker that does not respond in time.
+            has_login_options: Whether the command has `--property` and `--tls-ca`. Otherwise only a
+                file sets the login.
         """
         self._has_login_options = has_login_options
         self._address_option = address_option
@@ -66,7 +70,10 @@ class Connections[L: Login]:
         )
 
     async def ask(self, address: Address, request: str, **fields: Untyped) -> Untyped:
-        """Sends a request. It has kio's name and fields, with mappings for nested entities.
+        """Sends a request, and returns the response.
+
+        `request` and `fields` use kio's names, with mappings for nested entities. The request is
+        repeated once if it may have failed because of an expired SASL session or OAuth token.
 
         Raises:
             UnavailableError: there was no readable response in time, or the identity provider is unavailable.
@@ -74,14 +81,14 @@ class Connections[L: Login]:
             UnsupportedError: the broker is too old.
         """
         # A broker closes an expired SASL session at its next request, without serving it.
-        may_be_stale = self._tokens or (
+        login_may_have_expired = self._tokens or (
             "SASL" in self.security.protocol and self._pool.is_open(address)
         )
-        with self._translated(address):
+        with self._explaining_errors(address):
             try:
                 return await self._send(address, request, fields)
             except (*CLOSED_ERRORS, errors.SaslAuthenticationFailed) as error:
-                if not may_be_stale:
+                if not login_may_have_expired:
                     raise
                 if self._tokens and not isinstance(error, CLOSED_ERRORS):
                     self._tokens.discard()
@@ -92,7 +99,8 @@ class Connections[L: Login]:
         await self._pool.close()
 
     async def _send(self, address: Address, request: str, fields: Mapping[str, Untyped]) -> Untyped:
-        # With a deadline of its own, so that the broker is not blamed for the provider.
+        """Connects if necessary and sends a request once, all within the timeout."""
+        # The token has its own deadline, so that the broker is not blamed for a slow identity provider.
         token = await self._tokens.token(self._timeout_s) if self._tokens else None
         async with asyncio.timeout(self._timeout_s):
             try:
@@ -103,7 +111,8 @@ class Connections[L: Login]:
             return await connection.ask(request, fields)
 
     @contextmanager
-    def _translated(self, address: Address) -> Iterator[None]:
+    def _explaining_errors(self, address: Address) -> Iterator[None]:
+        """Converts the errors of aiokafka, TLS and sockets into Aquifer's, with a cause and a remedy."""
         where = f"broker at {address_text(address)}"
         or_property, tls_ca_or = (
             (" or --property", "--tls-ca or ") if self._has_login_options else ("", "")

@@ -1,4 +1,8 @@
-"""Reads the OAuth login from client properties, under Java's or librdkafka's names."""
+"""Reads the OAuth login from client properties, under Java's or librdkafka's names.
+
+`unused` holds the properties that have not been read yet, and a `take` function removes those that
+it reads. `jaas` holds the options of the login module in `sasl.jaas.config`.
+"""
 
 import re
 from collections.abc import Mapping
@@ -46,38 +50,47 @@ class OAuthLogin:
 
     @classmethod
     def take(cls, unused: dict[str, str], jaas: Mapping[str, str]) -> Self:
-        """Reads the login, and removes its properties from `unused`. As in Java, they override the JAAS options.
+        """Reads the login, and removes its properties from `unused`.
+
+        As in Java, a property overrides the corresponding JAAS option.
 
         Raises:
-            InvalidConfigurationError: one is missing or invalid. The message has no secret.
+            InvalidConfigurationError: a property is missing or invalid. The message has no secret.
         """
         _take_java_only(unused)
         take_choice(unused, METHOD, "OIDC")
         url = _checked_url(unused.pop(ENDPOINT, ""))
-        client = {}
+        credentials = {}
         for name, option in (("id", "clientId"), ("secret", "clientSecret")):
             key = f"{_PREFIX}client.credentials.client.{name}"
             fallback = unused.pop(f"{_PREFIX}client.{name}", "") or jaas.get(option, "")
-            client[name] = (unused.pop(key, "") or fallback).strip()
-            if not client[name] and urlsplit(url).scheme != "file":
+            credentials[name] = (unused.pop(key, "") or fallback).strip()
+            if not credentials[name] and urlsplit(url).scheme != "file":
                 raise invalid(key, f"is missing; set it, or {option} in sasl.jaas.config")
-        tls = {key: value for key, value in jaas.items() if key.startswith("ssl.")}
+        tls_options = {key: value for key, value in jaas.items() if key.startswith("ssl.")}
         login = cls(
             url=url,
-            client_id=client["id"],
-            client_secret=client["secret"],
+            client_id=credentials["id"],
+            client_secret=credentials["secret"],
             scope=(unused.pop(f"{_PREFIX}scope", "") or jaas.get("scope", "")).strip(),
             encodes=take_choice(unused, f"{_PREFIX}header.urlencode", "FALSE", "TRUE") == "TRUE",
             extensions=_take_extensions(unused, jaas),
-            trust=Trust.take(tls),
-            identity=Identity.take(tls),
+            trust=Trust.take(tls_options),
+            identity=Identity.take(tls_options),
         )
-        if idle := tls.keys() - {"ssl.protocol"}:
-            raise invalid("sasl.jaas.config", f"has the unsupported option {min(idle)}; remove it")
+        if unsupported := tls_options.keys() - {"ssl.protocol"}:
+            raise invalid(
+                "sasl.jaas.config", f"has the unsupported option {min(unsupported)}; remove it"
+            )
         return login
 
 
 def _take_java_only(unused: dict[str, str]) -> None:
+    """Removes the properties that only matter to a broker or that name Java's built-in classes.
+
+    Raises `InvalidConfigurationError` for a custom Java class or a JWT assertion, which this client
+    cannot use.
+    """
     for key in list(unused):
         if key in _BUILT_IN and not re.fullmatch(f"({_BUILT_IN[key]})?", unused[key]):
             raise invalid(key, "names Java code, which this client cannot run; use a client secret")
@@ -88,6 +101,10 @@ def _take_java_only(unused: dict[str, str]) -> None:
 
 
 def _checked_url(url: str) -> str:
+    """Returns the token endpoint's URL, or raises `InvalidConfigurationError` if it is missing or invalid.
+
+    It must be a local `file:` URL, or an HTTP(S) URL of printable ASCII without a user or password.
+    """
     if not url:
         raise invalid(ENDPOINT, "is missing; set it to the identity provider's token endpoint")
     try:
@@ -104,7 +121,11 @@ def _checked_url(url: str) -> str:
 def _take_extensions(
     unused: dict[str, str], jaas: Mapping[str, str]
 ) -> tuple[tuple[str, str], ...]:
-    """Reads the SASL extensions, whose names and values RFC 7628 limits."""
+    """Returns the SASL extensions as names and values, which must have the form that RFC 7628 allows.
+
+    They come from the JAAS options `extension_NAME`, and from the `NAME=VALUE` list in the property
+    `sasl.oauthbearer.extensions`, which takes precedence.
+    """
     key = f"{_PREFIX}extensions"
     extensions = {
         name.removeprefix(_EXTENSION): value

@@ -23,9 +23,9 @@ _Request = Future[Token | AquiferError]
 
 
 class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
-    """Gets a token on demand, with one request for all callers.
+    """Gets a token from the identity provider on demand, with one request for all callers.
 
-    While the provider is unavailable, the last one serves until it expires.
+    While the provider is unavailable, the last token is used until it expires.
 
     The methods that return a token raise the errors of `fetch_token`.
     """
@@ -64,27 +64,29 @@ class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
         self._token = None
 
     def _renew(self, timeout_s: float) -> tuple[_Request, float]:
-        """Returns the request to wait for, and for how long.
+        """Returns a future for a current token, and the number of seconds to wait for it.
 
-        It starts a new request if the token is due for renewal.
+        The future is already done if the token is not due for renewal. Otherwise it is the request
+        in progress, or a new one in a thread. While the old token is valid, the wait is at most
+        half of its remaining time, so that the caller can still fall back on it.
         """
         with self._lock:
             token, now = self._token, time.time()
-            left_s = token.expires_at - now if token else 0.0
-            if token and left_s > (1 - _RENEW_AT) * (token.expires_at - token.received_at):
+            remaining_s = token.expires_at - now if token else 0.0
+            if token and remaining_s > (1 - _RENEW_AT) * (token.expires_at - token.received_at):
                 fresh: _Request = Future()
                 fresh.set_result(token)
                 return fresh, 0.0
             if self._request is None or self._request.done() or time.monotonic() > self._deadline:
                 self._request, self._deadline = Future(), time.monotonic() + timeout_s
-                # From here on, a caller that gives up cannot cancel it for the others.
+                # From here on, a caller that gives up cannot cancel the future for the others.
                 self._request.set_running_or_notify_cancel()
                 arguments = (self._fetch, self._request, timeout_s)
                 # A daemon, so that an interrupt need not wait for the provider.
                 threading.Thread(
                     target=contextvars.copy_context().run, args=arguments, daemon=True, name="oauth"
                 ).start()
-            return self._request, min(timeout_s, left_s / 2) if left_s > 0 else timeout_s
+            return self._request, min(timeout_s, remaining_s / 2) if remaining_s > 0 else timeout_s
 
     def _fetch(self, request: _Request, timeout_s: float) -> None:
         try:
@@ -95,12 +97,21 @@ class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
             request.set_result(token)
 
     def _outcome(self, request: _Request, timeout_s: float) -> Token:
-        late = unavailable(self._login, f"no response in {timeout_s:g} s")
-        result, last = request.result() if request.done() else late, self._token
+        """Returns the request's token, or raises its error.
+
+        If the provider is unavailable or has not answered yet, returns the last token unless that
+        has expired.
+        """
+        timeout_error = unavailable(self._login, f"no response in {timeout_s:g} s")
+        result, last_token = request.result() if request.done() else timeout_error, self._token
         if isinstance(result, Token):
             return result
-        if isinstance(result, UnavailableError) and last and time.time() < last.expires_at:
-            return last
+        if (
+            isinstance(result, UnavailableError)
+            and last_token
+            and time.time() < last_token.expires_at
+        ):
+            return last_token
         raise result
 
 

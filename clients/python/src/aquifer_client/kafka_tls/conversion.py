@@ -1,6 +1,7 @@
 """Converts JKS stores, PKCS12 stores and the PEM text of a property into PEM that OpenSSL reads.
 
-Keys are returned encrypted with `seal`. All functions raise `InvalidConfigurationError`.
+A private key is returned encrypted, with the argument `seal` as its password. All functions raise
+`InvalidConfigurationError`.
 """
 
 import re
@@ -23,7 +24,10 @@ _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z ]+)-----(.*?)-----END \1-----", re
 
 
 def trusted_in_store(data: bytes, password: str) -> str:
-    """The certificates of a trust store."""
+    """Returns the certificates of a JKS or PKCS12 trust store as PEM text.
+
+    Of a JKS entry with a chain, only the first certificate counts.
+    """
     with _opening("truststore"):
         if data.startswith(jks.MAGIC):
             entries = jks.read_entries(data, password)
@@ -35,25 +39,31 @@ def trusted_in_store(data: bytes, password: str) -> str:
             certificates = [own, *others] if own else others
     if not certificates:
         raise invalid(_TRUSTSTORE, "has no certificate; add the CA with keytool -importcert")
-    return _joined(certificates)
+    return _as_pem(certificates)
 
 
 def identity_in_store(data: bytes, password: str, key_password: str, seal: str) -> tuple[str, str]:
-    """The certificate chain and the key of a key store."""
+    """Returns the certificate chain and the private key of a JKS or PKCS12 key store, both as PEM text."""
     if data.startswith(jks.MAGIC):
         return _identity_in_jks(data, password, key_password or password, seal)
     with _opening("keystore"):
-        key, own, others = pkcs12.load_key_and_certificates(data, password.encode() or None)
-    if key is None or own is None:
+        key, key_certificate, others = pkcs12.load_key_and_certificates(
+            data, password.encode() or None
+        )
+    if key is None or key_certificate is None:
         raise invalid(_KEYSTORE, f"has no key with a certificate; is it meant for {_TRUSTSTORE}?")
     # The other certificates are in any order, and may be unrelated.
     chain, by_subject = (
-        [own],
-        {certificate.subject: certificate for certificate in others if certificate != own},
+        [key_certificate],
+        {
+            certificate.subject: certificate
+            for certificate in others
+            if certificate != key_certificate
+        },
     )
     while issuer := by_subject.pop(chain[-1].issuer, None):
         chain.append(issuer)
-    return _joined(chain), _sealed(key, seal)
+    return _as_pem(chain), _encrypted_pem(key, seal)
 
 
 def certificates_in_text(name: str, text: str) -> str:
@@ -61,11 +71,14 @@ def certificates_in_text(name: str, text: str) -> str:
     with _refusing(
         name, "has no valid certificate; give PEM text, and end continued lines with \\"
     ):
-        return _joined(x509.load_pem_x509_certificates(_refolded(text)))
+        return _as_pem(x509.load_pem_x509_certificates(_refolded(text)))
 
 
 def key_in_text(name: str, text: str, password: str, seal: str) -> str:
-    """The private key in the value of the property `name`."""
+    """Returns the private key in `text`, the value of the property `name`, as PEM encrypted with `seal`.
+
+    `password` is used only if the given key is encrypted.
+    """
     is_encrypted = "ENCRYPTED" in text
     problem = (
         "cannot be decrypted; check ssl.key.password"
@@ -74,10 +87,11 @@ def key_in_text(name: str, text: str, password: str, seal: str) -> str:
     )
     with _refusing(name, problem):
         secret = password.encode() if is_encrypted else None
-        return _sealed(serialization.load_pem_private_key(_refolded(text), secret), seal)
+        return _encrypted_pem(serialization.load_pem_private_key(_refolded(text), secret), seal)
 
 
 def _identity_in_jks(data: bytes, password: str, key_password: str, seal: str) -> tuple[str, str]:
+    """Returns the certificate chain and the private key of a JKS store, which must have exactly one key."""
     with _opening("keystore"):
         keys = [
             (entry.protected_key, list(map(x509.load_der_x509_certificate, entry.chain)))
@@ -95,7 +109,7 @@ def _identity_in_jks(data: bytes, password: str, key_password: str, seal: str) -
     protected, chain = keys[0]
     with _refusing(_KEYSTORE, "has a key that cannot be decrypted; check ssl.key.password"):
         key = serialization.load_der_private_key(jks.recover_key(protected, key_password), None)
-    return _joined(chain), _sealed(key, seal)
+    return _as_pem(chain), _encrypted_pem(key, seal)
 
 
 def _refolded(text: str) -> bytes:
@@ -111,11 +125,11 @@ def _refolded(text: str) -> bytes:
     return "\n".join(blocks).encode()
 
 
-def _joined(certificates: list[x509.Certificate]) -> str:
+def _as_pem(certificates: list[x509.Certificate]) -> str:
     return "".join(certificate.public_bytes(Encoding.PEM).decode() for certificate in certificates)
 
 
-def _sealed(key: PrivateKeyTypes, seal: str) -> str:
+def _encrypted_pem(key: PrivateKeyTypes, seal: str) -> str:
     encryption = serialization.BestAvailableEncryption(seal.encode())
     return key.private_bytes(Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption).decode()
 
@@ -129,6 +143,7 @@ def _opening(store: str) -> AbstractContextManager[None]:
 
 @contextmanager
 def _refusing(name: str, problem: str) -> Iterator[None]:
+    """Converts a parsing or decryption error into the error that the property `name` has this `problem`."""
     try:
         yield
     except ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion:

@@ -35,7 +35,7 @@ class Handshake:
     @classmethod
     def take(cls, unused: dict[str, str]) -> Self:
         """Reads the settings, and removes their properties from `unused`."""
-        # In Java this only limits the newest version.
+        # `ssl.protocol` is validated but not used. In Java it only limits the newest version.
         if unused.pop("ssl.protocol", "").strip().upper() not in ("", "TLS", "SSL", *_VERSIONS):
             raise invalid("ssl.protocol", "must be TLSv1.2 or TLSv1.3")
         names = {name.upper() for name in take_list(unused, _ENABLED)} or set(_VERSIONS)
@@ -44,7 +44,9 @@ class Handshake:
             raise invalid(_ENABLED, "must list TLSv1.2, TLSv1.3 or both")
         suites = take_list(unused, _SUITES)
         ciphers = ":".join(suites)
-        if ciphers.startswith(("TLS_", "SSL_")) and ":" not in "".join(suites):
+        # The property has either Java's names of suites, or OpenSSL's colon-separated list.
+        has_java_names = ciphers.startswith(("TLS_", "SSL_")) and ":" not in "".join(suites)
+        if has_java_names:
             ciphers = _openssl_ciphers(suites)
             versions &= _versions_with(suites, ciphers)
         if not versions:
@@ -74,6 +76,11 @@ class Handshake:
 
 
 def _versions_with(suites: list[str], ciphers: str) -> set[ssl.TLSVersion]:
+    """Returns the TLS versions for which Java's `suites` include a usable suite.
+
+    `ciphers` is OpenSSL's list of the TLS 1.2 suites among them. This client cannot restrict the
+    suites of TLS 1.3, so a list that allows some of those but not the weakest is refused.
+    """
     versions = {ssl.TLSVersion.TLSv1_2} if ciphers else set()
     if _SUITES_1_3.isdisjoint(suites):
         return versions
@@ -87,14 +94,18 @@ def _versions_with(suites: list[str], ciphers: str) -> set[ssl.TLSVersion]:
 
 
 def _openssl_ciphers(suites: list[str]) -> str:
-    """The TLS 1.2 suites among Java's names, under OpenSSL's."""
-    context = new_context(server=True)  # A client's would load the system's CAs.
+    """Translates Java's names of cipher suites into OpenSSL's colon-separated list for TLS 1.2.
+
+    TLS 1.3 suites and obsolete suites are skipped, and an unknown suite is refused.
+    """
+    context = new_context(server=True)  # A client's context would load the system's CAs.
     context.set_ciphers("ALL:!aNULL")
     known = {cipher["name"] for cipher in context.get_ciphers()}
     names = []
     for suite in suites:
         if suite in _SUITES_1_3 or _OBSOLETE_SUITE.search(suite):
             continue
+        # For example, TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 becomes ECDHE-RSA-AES128-GCM-SHA256.
         name = re.sub("^(TLS|SSL)_(RSA_)?|WITH_|CBC_|(?<=POLY1305)_SHA256", "", suite)
         name = name.replace("AES_", "AES").replace("_", "-")
         if name not in known:

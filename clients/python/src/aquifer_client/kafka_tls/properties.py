@@ -17,7 +17,7 @@ def take_list(unused: dict[str, str], key: str) -> list[str]:
 
 
 class _PropertyError(InvalidConfigurationError):
-    """`complaint` is the message without the word that the property is a client's."""
+    """An invalid property. `complaint` is the message without its prefix "Kafka client property"."""
 
     complaint = ""
 

@@ -50,16 +50,16 @@ class Trust:
         password = unused.pop("ssl.truststore.password", "")
         if location and text:
             raise invalid(CERTIFICATES, f"cannot be used with {TRUSTSTORE}; remove one")
-        # librdkafka also takes a folder, and this word for the system's authorities.
+        # For librdkafka the location may also be a folder, or "probe", which means the system's CAs.
         location = "" if location == "probe" else location
-        store = _binary_store(unused, "truststore", location)
-        if store is None and not text:
+        binary_store = _binary_store(unused, "truststore", location)
+        if binary_store is None and not text:
             return cls(location=location)
         from aquifer_client.kafka_tls import conversion  # noqa: PLC0415
 
-        if store is None:
+        if binary_store is None:
             return cls(pem=conversion.certificates_in_text(CERTIFICATES, text))
-        return cls(pem=conversion.trusted_in_store(store, password))
+        return cls(pem=conversion.trusted_in_store(binary_store, password))
 
     def new_context(self) -> ssl.SSLContext:
         """Creates a client's context that trusts these CAs."""
@@ -75,14 +75,14 @@ class Trust:
         if anchors := self._anchors():
             own = self.pem.encode() or _read(TRUSTSTORE, self.location)
             return {"ssl.ca.location": _temporary_file(anchors + own).name}
-        return _given({"ssl.ca.location": self.location, "ssl.ca.pem": self.pem})
+        return _non_empty({"ssl.ca.location": self.location, "ssl.ca.pem": self.pem})
 
     def _anchors(self) -> bytes:
-        """The CAs whose issuers are not trusted, marked as trusted for servers like
-        `openssl x509 -addtrust` does.
+        """Returns, as PEM, the trusted CAs whose own issuers are not trusted, each marked as trusted for servers.
 
-        librdkafka cannot allow partial chains, so only this mark lets a chain end at such a CA. It
-        reads the mark only from a file.
+        The mark is the one that `openssl x509 -addtrust` adds. librdkafka cannot allow partial
+        chains, so only this mark lets a chain end at such a CA, and it reads the mark only from a
+        file. The result is empty for a folder or the system's CAs.
         """
         if not (self.pem or os.path.isfile(self.location)):
             return b""
@@ -112,8 +112,12 @@ class Identity:
 
     @classmethod
     def take(cls, unused: dict[str, str]) -> Self:
-        """Reads the key store, and removes its properties from `unused`."""
-        location, key_file, chain, key, store_password, password = (
+        """Reads the key store, and removes its properties from `unused`.
+
+        If the chain and key are only in PEM files, the result names those files. Otherwise both are
+        converted to PEM text, and the key is encrypted with a new random password.
+        """
+        location, key_file, chain, key, store_password, key_password = (
             unused.pop(name, "")
             for name in (
                 KEYSTORE,
@@ -124,7 +128,7 @@ class Identity:
                 "ssl.key.password",
             )
         )
-        store = _binary_store(unused, "keystore", location)
+        binary_store = _binary_store(unused, "keystore", location)
         if location and chain:
             raise invalid(CHAIN, f"cannot be used with {KEYSTORE}; remove one")
         if (key or key_file) and not (location or chain):
@@ -133,22 +137,27 @@ class Identity:
             )
         if chain and not (key or key_file):
             raise invalid(CHAIN, f"needs a key; set {KEY}")
-        if store is None and not (chain or key):
+        if binary_store is None and not (chain or key):
             if key_file:
-                read_pem(KEY_FILE, key_file)  # OpenSSL's error would not mention the encoding.
-            return cls(chain_file=location, key_file=key_file or location, password=password)
+                # This checks the file's encoding, which OpenSSL's error would not mention.
+                read_pem(KEY_FILE, key_file)
+            return cls(chain_file=location, key_file=key_file or location, password=key_password)
         from aquifer_client.kafka_tls import conversion  # noqa: PLC0415
 
-        seal = secrets.token_urlsafe()
-        if store is not None:
-            chain, key = conversion.identity_in_store(store, store_password, password, seal)
+        random_password = secrets.token_urlsafe()
+        if binary_store is not None:
+            chain, key = conversion.identity_in_store(
+                binary_store, store_password, key_password, random_password
+            )
         else:
             chain = conversion.certificates_in_text(
                 CHAIN if chain else KEYSTORE, chain or read_pem(KEYSTORE, location)
             )
-            text = key or read_pem(KEY_FILE, key_file)
-            key = conversion.key_in_text(KEY if key else KEY_FILE, text, password, seal)
-        return cls(chain_pem=chain, key_pem=key, password=seal)
+            key_text = key or read_pem(KEY_FILE, key_file)
+            key = conversion.key_in_text(
+                KEY if key else KEY_FILE, key_text, key_password, random_password
+            )
+        return cls(chain_pem=chain, key_pem=key, password=random_password)
 
     def load_into(self, context: ssl.SSLContext) -> None:
         """Loads the certificate chain and key into a context."""
@@ -156,7 +165,7 @@ class Identity:
             if self.chain_file:
                 context.load_cert_chain(self.chain_file, self.key_file, self.password)
             elif self.chain_pem:
-                # The `ssl` module reads keys only from files. Only its owner can read this one.
+                # The `ssl` module reads keys only from files. Only its owner can read the temporary file.
                 with tempfile.NamedTemporaryFile("w", encoding="ascii") as file:
                     file.write(self.chain_pem + self.key_pem)
                     file.flush()
@@ -172,7 +181,7 @@ class Identity:
 
     def librdkafka(self) -> dict[str, str]:
         """The certificate chain and key as librdkafka's properties."""
-        return _given(
+        return _non_empty(
             {
                 "ssl.certificate.location": self.chain_file,
                 "ssl.key.location": self.key_file,
@@ -184,7 +193,11 @@ class Identity:
 
 
 def _binary_store(unused: dict[str, str], store: str, location: str) -> bytes | None:
-    """The content of the store's file; None if it is PEM or no file is configured."""
+    """Returns the content of a JKS or PKCS12 file; None for a PEM file, a folder of CAs or no location.
+
+    `store` is "truststore" or "keystore". Its `type` property is validated and removed from
+    `unused`, but the file's content decides the format.
+    """
     name = f"ssl.{store}.location"
     kind = unused.pop(f"ssl.{store}.type", "").strip().upper()
     if kind not in ("", "JKS", "PKCS12", "PEM", "JCEKS"):
@@ -201,7 +214,7 @@ def _binary_store(unused: dict[str, str], store: str, location: str) -> bytes | 
     # Without its NULs, PEM in UTF-16 gets the error about its encoding, and not one about a damaged store.
     if b"-----BEGIN " not in data.replace(b"\0", b""):
         return data
-    read_pem(name, location)
+    read_pem(name, location)  # Raises if the file's encoding is wrong.
     return None
 
 
@@ -239,5 +252,5 @@ def _temporary_file(content: bytes) -> IO[bytes]:
     return file
 
 
-def _given(properties: dict[str, str]) -> dict[str, str]:
+def _non_empty(properties: dict[str, str]) -> dict[str, str]:
     return {key: value for key, value in properties.items() if value}
