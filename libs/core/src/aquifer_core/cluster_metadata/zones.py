@@ -1,7 +1,10 @@
 """Which broker serves a diskless partition to the clients of a zone.
 
-Brokers present the choice as the leader. The metadata service makes the same choice, and raises the
-leader epoch when it changes.
+Brokers present the chosen broker to those clients as the partition's leader. The metadata service
+makes the same choice, and raises the leader epoch when the choice changes.
+
+The choice uses rendezvous hashing: each candidate's *rank* is a hash of its id and a key, and the
+highest rank wins.
 """
 
 from collections.abc import Collection, Iterable
@@ -12,7 +15,11 @@ from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, BrokerIn
 
 
 def serving(brokers: Iterable[BrokerInfo], *, coordinated: bool) -> list[BrokerInfo]:
-    """Returns the live brokers that can serve a kind of topic. Withdrawn brokers count only if all have withdrawn."""
+    """Returns the live brokers that can serve coordinated topics, or other topics if not `coordinated`.
+
+    A broker that has withdrawn, which asks that others serve its clients, counts only if all have
+    withdrawn.
+    """
     live = [
         broker
         for broker in brokers
@@ -22,7 +29,7 @@ def serving(brokers: Iterable[BrokerInfo], *, coordinated: bool) -> list[BrokerI
 
 
 def by_zone(brokers: Iterable[BrokerInfo], listener: str) -> dict[str, tuple[int, ...]]:
-    """Groups the ids of the brokers that have a rack and the listener by their rack."""
+    """Returns the sorted broker ids of each zone (rack), without brokers that lack a rack or the listener."""
     zones: dict[str, list[int]] = {}
     for broker in brokers:
         if broker.rack and broker.endpoint(listener):
@@ -31,14 +38,15 @@ def by_zone(brokers: Iterable[BrokerInfo], listener: str) -> dict[str, tuple[int
 
 
 def zone_broker(topic: str, partition: PartitionInfo, brokers: Collection[int]) -> int:
-    """Chooses which of a zone's brokers serves a coordinated partition: its leader, if that is
-    among them or the zone has none.
+    """Returns which of a zone's `brokers` serves a coordinated partition.
 
-    Rendezvous hashing spreads the partitions, and has one broker in each zone follow each log.
+    That is the partition's leader if it is in the zone, or if the zone has no brokers. Otherwise
+    rendezvous hashing spreads the partitions, so that only one broker in each zone follows each
+    log.
     """
     if not brokers or partition.leader in brokers:
         return partition.leader
-    return _chosen(_name(topic, partition.partition), brokers)
+    return _highest_ranked(_name(topic, partition.partition), brokers)
 
 
 class ZoneChange:
@@ -55,22 +63,23 @@ class ZoneChange:
         self.is_empty = not self._changed
 
     def moves(self, topic: str, partition: int, leader: int) -> bool:
-        """Whether the choice changes for a partition that keeps its leader.
+        """Whether the zone's broker changes for a partition that keeps its leader.
 
-        It does only if a broker that came or went outranks all that stayed, which few hashes usually rule out.
+        Unless the leader itself came or went, the choice changes only if a broker that came or went
+        outranks all that stayed. A few hashes usually rule that out.
         """
         if self.is_empty or leader in self._stayed:
             return False
-        name = _name(topic, partition)
+        key = _name(topic, partition)
         if leader in self._changed or not self._stayed:
-            before, after = (
-                leader if leader in brokers or not brokers else _chosen(name, brokers)
+            chosen_before, chosen_after = (
+                leader if leader in brokers or not brokers else _highest_ranked(key, brokers)
                 for brokers in (self._before, self._after)
             )
-            return before != after
-        best = max([_rank(name, broker_id) for broker_id in self._changed])
+            return chosen_before != chosen_after
+        best_changed_rank = max([_rank(key, broker_id) for broker_id in self._changed])
         for broker_id in self._stayed:  # noqa: SIM110 (a generator would take half of the time)
-            if _rank(name, broker_id) > best:
+            if _rank(key, broker_id) > best_changed_rank:
                 return False
         return True
 
@@ -79,7 +88,7 @@ def _name(topic: str, partition: int) -> bytes:
     return f"{topic}/{partition}".encode()
 
 
-def _chosen(name: bytes, brokers: Collection[int]) -> int:
+def _highest_ranked(name: bytes, brokers: Collection[int]) -> int:
     return max(brokers, key=partial(_rank, name))
 
 
@@ -88,10 +97,14 @@ def _rank(name: bytes, broker_id: int) -> bytes:
 
 
 def zone_leader(partition: PartitionInfo, brokers: Collection[int]) -> int:
-    """Chooses which of a zone's brokers serves a leader-based partition: an in-sync replica, or else the real leader.
+    """Returns which of a zone's `brokers` serves a leader-based partition.
 
-    Rendezvous hashing keeps the choice stable. Diskless partitions of one leader have the same
-    followers, so they go to one broker per zone, whose files then need few commit requests.
+    That is the real leader if it is an in-sync replica in the zone, or if the zone has no in-sync
+    replica. Otherwise it is one of the zone's in-sync replicas.
+
+    Rendezvous hashing keeps the choice stable, and its key is the leader's id. Diskless partitions
+    of one leader have the same followers, so they go to one broker per zone, whose WAL files then
+    need few commit requests.
     """
     candidates = [replica for replica in partition.isr if replica in brokers]
     if not candidates or partition.leader in candidates:

@@ -13,8 +13,8 @@ from weakref import WeakKeyDictionary
 
 _SLICE_S: Final = 0.005
 _WOKEN_TOGETHER: Final = 32
-_ITERATIONS_BETWEEN: Final = 12
-"""Work in progress gets so many iterations between two slices, unless they take longer than a
+_ITERATIONS_BETWEEN_SLICES: Final = 12
+"""Work in progress gets this many iterations between two slices, unless they take longer than a
 slice. An RPC needs dozens.
 """
 
@@ -30,14 +30,16 @@ def has_backlog() -> bool:
 
 
 class Intake:
-    """Lets requests start for one time slice in each iteration. The others wait.
+    """Lets requests start during one time slice in each iteration of the loop; later ones wait.
 
-    Turns go round the senders, so that a sender with one request waits for one turn of each other
-    sender, however many requests they have.
+    A waiting request gets a *turn* when it is woken. Turns go round the senders, so that a sender
+    with one request waits for one turn of each other sender, however many requests they have. A
+    request that is woken after the slice is used up is *passed over*, and is woken first the next
+    time.
     """
 
     def __init__(self) -> None:
-        self._began_s: float | None = None
+        self._slice_began_s: float | None = None
         self._waiting: dict[Hashable, _Queue] = {}
         self._passed_over: _Queue = deque()
         self._is_waking = False
@@ -54,16 +56,20 @@ class Intake:
             await self._turn(self._passed_over)
 
     def has_time(self) -> bool:
-        """Returns whether a request that has started may go on in this iteration."""
-        if self._began_s is None:
-            self._began_s = time.perf_counter()
+        """Returns whether this iteration's slice has time left for a request to go on.
+
+        The first call in an iteration starts the slice.
+        """
+        if self._slice_began_s is None:
+            self._slice_began_s = time.perf_counter()
             asyncio.get_running_loop().call_soon(self._end_slice)
-        return time.perf_counter() - self._began_s <= _SLICE_S
+        return time.perf_counter() - self._slice_began_s <= _SLICE_S
 
     def _end_slice(self) -> None:
-        self._began_s = None
+        self._slice_began_s = None
 
     def _turn(self, queue: _Queue) -> asyncio.Future[None]:
+        """Returns a future that completes at the caller's turn, and makes sure that waking is scheduled."""
         loop = asyncio.get_running_loop()
         queue.append(turn := loop.create_future())
         if not self._is_waking:
@@ -72,6 +78,10 @@ class Intake:
         return turn
 
     def _wake(self) -> None:
+        """Wakes up to `_WOKEN_TOGETHER` requests: first those passed over, then one per sender in turn.
+
+        If any request was waiting, it schedules the next waking. Otherwise the backlog has ended.
+        """
         self._is_waking = bool(self._passed_over or self._waiting)
         for _ in range(_WOKEN_TOGETHER):
             if self._passed_over:
@@ -80,21 +90,26 @@ class Intake:
                 queue = self._waiting.pop(sender := next(iter(self._waiting)))
                 turn = queue.popleft()
                 if queue:
+                    # Reinserting moves the sender behind all others.
                     self._waiting[sender] = queue
             else:
                 break
             if not turn.done():
                 turn.set_result(None)
         if self._is_waking:
-            asyncio.get_running_loop().call_soon(self._rest, _ITERATIONS_BETWEEN)
+            asyncio.get_running_loop().call_soon(self._wake_after_pause, _ITERATIONS_BETWEEN_SLICES)
         else:
             del _BACKLOGS[self]
 
-    def _rest(self, iterations: int, until_s: float | None = None) -> None:
-        """Runs after the requests that were woken last."""
+    def _wake_after_pause(self, iterations: int, until_s: float | None = None) -> None:
+        """Lets `iterations` iterations of the loop pass for work in progress, and then calls `_wake`.
+
+        The pause ends early after the length of one slice, or if no request waits. The first call
+        runs after the requests that were woken last.
+        """
         now_s = time.perf_counter()
         until_s = until_s or now_s + _SLICE_S
         if iterations and now_s < until_s and (self._passed_over or self._waiting):
-            asyncio.get_running_loop().call_soon(self._rest, iterations - 1, until_s)
+            asyncio.get_running_loop().call_soon(self._wake_after_pause, iterations - 1, until_s)
         else:
             self._wake()

@@ -36,7 +36,12 @@ _Key = tuple[KafkaUuid, int]
 
 
 class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
-    """In-memory segment metadata, for tests and single-process trials."""
+    """In-memory segment metadata, for tests and single-process trials.
+
+    `_of` returns a partition's `PartitionFacts`. Its `referenced(epoch)` lists the finished
+    segments that serve reads in a leader epoch, as (first offset, last offset, segment) in order of
+    offset. A partition is *forgotten* once its deletion has finished.
+    """
 
     def __init__(
         self, *, clock: Clock | None = None, trace_id: Callable[[], str] = lambda: ""
@@ -52,30 +57,33 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def add_remote_log_segment_metadata(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
     ) -> None:
+        """Records a started copy, after all checks have passed. A retry adds nothing."""
         tip = metadata.topic_id_partition
         lifecycle.check_new_segment(metadata)
         partition = self._of(tip)
         partition.check_epoch(tip, leader_epoch)
         lifecycle.check_partition_accepts_segments(tip, partition.delete_state)
-        known = self._find(metadata.segment_id)
-        if known is not None:
-            lifecycle.check_same_segment(known, metadata)
-        elif (last := self._history.last_state(metadata.segment_id.id)) is not None:
-            lifecycle.check_transition(metadata.segment_id, last, metadata.state)
+        existing = self._find(metadata.segment_id)
+        if existing is not None:
+            lifecycle.check_same_segment(existing, metadata)
+        elif (last_state := self._history.last_state(metadata.segment_id.id)) is not None:
+            lifecycle.check_transition(metadata.segment_id, last_state, metadata.state)
         partition.see_epoch(leader_epoch)
-        if known is None:
+        if existing is None:
             self._history.add(metadata, None, leader_epoch, "copy started")
             partition.add(metadata)
 
     async def update_remote_log_segment_metadata(
         self, update: RemoteLogSegmentMetadataUpdate, *, leader_epoch: int | None = None
     ) -> None:
+        """Applies a valid state change to a segment, and records it in the history."""
         tip = update.segment_id.topic_id_partition
         lifecycle.check_update_target(update)
         partition = self._of(tip)
         partition.check_epoch(tip, leader_epoch)
         known = partition.segments.get(update.segment_id.id)
         if known is None:
+            # The segment was never added or is fully deleted; only its history tells which.
             last = self._history.last_state_in(update.segment_id)
             lifecycle.check_update_of_unknown(update, last)
             partition.see_epoch(leader_epoch)
@@ -91,6 +99,7 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def remote_log_segment_metadata(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
+        """Returns the finished segment that holds the offset in the epoch; of several, the last to start."""
         partition = self._of(topic_id_partition)
         if partition.forgotten:
             raise lifecycle.partition_gone(topic_id_partition)
@@ -144,22 +153,31 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def next_segment_with_txn_index(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
+        """Returns the epoch's first segment with a transaction index, from the one that holds `offset`.
+
+        Returns None if no segment holds the offset, or if a gap in the offsets comes first.
+        """
         entries = self._of(topic_id_partition).referenced(leader_epoch)
         first = bisect_right(entries, offset, key=lambda entry: entry[0]) - 1
         if first < 0 or entries[first][1] < offset:
             return None
-        reached = entries[first][1]
+        last_covered_offset = entries[first][1]
         for start, end, known in entries[first:]:
-            if start > reached + 1:
+            if start > last_covered_offset + 1:
                 return None
             if not known.metadata.txn_index_empty:
                 return known.metadata
-            reached = end
+            last_covered_offset = end
         return None
 
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
+        """Returns the epoch's consecutive segments from `offset` on, up to about `max_bytes`.
+
+        The run is empty if no segment holds the offset. `may_have_transactions` covers the rest of
+        this epoch and all later epochs, not only the run.
+        """
         partition = self._of(topic_id_partition)
         if partition.forgotten:
             raise lifecycle.partition_gone(topic_id_partition)
@@ -186,6 +204,10 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         timestamp_ms: int,
         min_end_offset: int = 0,
     ) -> RemoteLogSegmentMetadata | None:
+        """Returns the first finished segment of the lineage that reaches the timestamp and `min_end_offset`.
+
+        Of segments with the same start offset, the longest wins.
+        """
         entries = lineage_entries(lineage)
         matching = (
             metadata
@@ -236,6 +258,7 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     def _move_log_start(
         self, tip: TopicIdPartition, offset: int, leader_epoch: int, *, replaces: int | None
     ) -> None:
+        """Raises the recorded log start to `offset`, or lowers it if it still equals `replaces`."""
         partition = self._of(tip)
         partition.check_epoch(tip, leader_epoch)
         partition.see_epoch(leader_epoch)
@@ -248,12 +271,13 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
+        """Returns each partition's summary, or None if the partition still has the given version."""
         if len(partitions) > MAX_SUMMARIES:
             raise InvalidRequestError(f"too many partitions in one request: {len(partitions)}")
-        found = [self._of(tip).summary() for tip, _ in partitions]
+        summaries = [self._of(tip).summary() for tip, _ in partitions]
         return [
-            None if summary.version == known else summary
-            for summary, (_, known) in zip(found, partitions, strict=True)
+            None if summary.version == known_version else summary
+            for summary, (_, known_version) in zip(summaries, partitions, strict=True)
         ]
 
     async def pause_tasks(

@@ -26,7 +26,7 @@ def compress_records(
     """Compresses encoded records; a level of None is the codec's default.
 
     A result above `limit_bytes` may be incomplete: gzip and lz4, whose high levels can take seconds
-    for a megabyte, stop there.
+    for a megabyte, stop once they have passed the limit.
     """
     match codec:
         case CompressionCodec.NONE:
@@ -53,19 +53,24 @@ def _gzip_pieces(data: bytes, level: int) -> Iterator[bytes]:
 
 
 def _lz4_pieces(data: bytes, level: int | None) -> Iterator[bytes]:
-    """The frame that Kafka writes. cramjam's always has block checksums, which some clients misread."""
+    """Yields the header, the blocks and the end mark of an LZ4 frame as Kafka writes it.
+
+    cramjam's own frame always has block checksums, which some clients misread.
+    """
     yield _LZ4_HEADER
     for at in range(0, len(data), _LZ4_BLOCK_BYTES):
         # cramjam's compress_block ignores the level, so the block is cut out of a frame.
         compressor = cramjam.lz4.Compressor(level=level, content_checksum=False, block_linked=False)
         compressor.compress(data[at : at + _LZ4_BLOCK_BYTES])
         block = memoryview(compressor.finish())[len(_LZ4_HEADER) :]
+        # A block begins with its size in four bytes, whose top bit marks it as uncompressed.
         size_bytes = int.from_bytes(block[:4], "little") & ~_LZ4_UNCOMPRESSED
         yield bytes(block[: 4 + size_bytes])
     yield _LZ4_END
 
 
 def _up_to(limit_bytes: int, pieces: Iterator[bytes]) -> bytes:
+    """Joins the pieces, and stops after the first one that takes the total past `limit_bytes`."""
     taken = []
     for piece in pieces:
         taken.append(piece)

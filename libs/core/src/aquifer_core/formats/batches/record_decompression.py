@@ -17,7 +17,8 @@ from aquifer_core.formats.batches.work_meter import UNMETERED, WorkMeter
 
 __all__ = ["ExpansionError", "decompress_new_records", "decompress_records", "open_batch"]
 
-_FIRST_BYTES: Final = 64 << 10
+_MIN_FIRST_BUFFER_BYTES: Final = 64 << 10
+_GUESSED_COMPRESSION_RATIO: Final = 8
 _GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
 # zlib copies the input that follows a member, so it gets the input in pieces.
 _GZIP_PIECE_BYTES: Final = 64 << 10
@@ -54,7 +55,7 @@ def decompress_records(
     try:
         return decompress_new_records(codec, data, limit_bytes)
     except CorruptRecordError as error:
-        # Logs can hold gzip data that only cramjam has accepted.
+        # Stored logs can hold gzip data that zlib rejects but cramjam accepts, so try cramjam too.
         if codec is CompressionCodec.GZIP and not isinstance(error, ExpansionError):
             with suppress(cramjam.DecompressionError):
                 return _decompress_stream(codec, data, limit_bytes)
@@ -64,7 +65,9 @@ def decompress_records(
 def decompress_new_records(
     codec: CompressionCodec, data: memoryview, limit_bytes: int, meter: WorkMeter = UNMETERED
 ) -> bytes:
-    """Returns the encoded records of a producer's batch. A size that the data declares reserves no memory.
+    """Returns the encoded records of a batch that a producer has sent.
+
+    It does not reserve memory on the strength of a size that the data declares.
 
     Raises:
         ExpansionError: The data expands beyond the limit.
@@ -85,18 +88,24 @@ def decompress_new_records(
 
 
 def _decompress_stream(codec: CompressionCodec, data: memoryview, limit_bytes: int) -> bytes:
+    """Decompresses with cramjam into a buffer of a guessed size, or else into one of `limit_bytes`."""
     decompress_into = _DECOMPRESS_INTO[codec]
-    # Damaged data and a full buffer raise the same error.
+    # Damaged data and a full buffer raise the same error, so any failure gets the second attempt.
     with suppress(cramjam.DecompressionError):
-        buffer = bytearray(min(max(_FIRST_BYTES, 8 * len(data)), limit_bytes))
+        buffer = bytearray(
+            min(max(_MIN_FIRST_BUFFER_BYTES, _GUESSED_COMPRESSION_RATIO * len(data)), limit_bytes)
+        )
         return bytes(memoryview(buffer)[: decompress_into(data, buffer)])
-    # Only the pages that are written take memory.
+    # Only the pages that are written take memory. A mapping cannot be empty.
     with mmap.mmap(-1, max(limit_bytes, 1), access=mmap.ACCESS_COPY) as pages:
         return pages[: decompress_into(data, pages)]
 
 
 def _decompress_gzip(data: memoryview, limit_bytes: int, meter: WorkMeter) -> bytes:
-    """Uses zlib, because cramjam takes seconds for a megabyte of empty deflate blocks."""
+    """Decompresses one or more concatenated gzip members, up to `limit_bytes` in total.
+
+    It uses zlib, because cramjam takes seconds for a megabyte of empty deflate blocks.
+    """
     pieces: list[bytes] = []
     member = zlib.decompressobj(_GZIP_WINDOW_BITS)
     meter.add_block()
@@ -106,6 +115,7 @@ def _decompress_gzip(data: memoryview, limit_bytes: int, meter: WorkMeter) -> by
             meter.add_block()
             member = zlib.decompressobj(_GZIP_WINDOW_BITS)
         piece = data[at : at + _GZIP_PIECE_BYTES]
+        # One byte more than is allowed shows whether the data exceeds the limit.
         pieces.append(member.decompress(piece, left_bytes + 1))
         left_bytes -= len(pieces[-1])
         if left_bytes < 0:
@@ -117,6 +127,7 @@ def _decompress_gzip(data: memoryview, limit_bytes: int, meter: WorkMeter) -> by
 
 
 def _decompress_snappy(data: memoryview, limit_bytes: int, meter: WorkMeter) -> bytes:
+    """Decompresses snappy blocks, checking each block's declared size before it is allocated."""
     pieces: list[bytes] = []
     left_bytes = limit_bytes
     for block in iter_snappy_blocks(data):
@@ -125,7 +136,7 @@ def _decompress_snappy(data: memoryview, limit_bytes: int, meter: WorkMeter) -> 
         left_bytes -= declared_bytes
         if left_bytes < 0:
             raise _too_large(CompressionCodec.SNAPPY, limit_bytes)
-        # The densest element of snappy makes 64 bytes of 3.
+        # At best, snappy expands 3 bytes to 64, which is a ratio below 22.
         if declared_bytes > 22 * len(block):
             raise CorruptRecordError(f"{len(block)} bytes of snappy cannot hold {declared_bytes}")
         pieces.append(bytes(cramjam.snappy.decompress_raw(block)))

@@ -1,4 +1,9 @@
-"""Checks consecutive records of equal layout column by column, at a fraction of the cost per record."""
+"""Checks consecutive records of equal layout column by column, at a fraction of the cost per record.
+
+Records have the same *layout* if each of their fields has the same size, and consecutive records of
+one layout form a *run*. A *column* holds the byte at one position of every record in the run, which
+a single strided slice extracts.
+"""
 
 from typing import Final, NamedTuple
 
@@ -19,7 +24,13 @@ _TWO_BYTE_DELTAS: Final = (
 
 
 class RecordRun(NamedTuple):
-    """Well-formed records whose offset deltas equal their indexes."""
+    """Well-formed records whose offset deltas equal their indexes in the batch.
+
+    Attributes:
+        records: The number of records.
+        end: The position after the last record.
+        keyed: Whether the records have keys.
+    """
 
     records: int
     end: int
@@ -29,7 +40,15 @@ class RecordRun(NamedTuple):
 
 
 class _Layout(NamedTuple):
-    """Byte positions in the first record; `lengths` are those of every length and count field."""
+    """Where the fields of a run's first record are, as positions in the batch's data.
+
+    Attributes:
+        size: The size of the record, with its length field.
+        lengths: The position of every byte of a length or count field.
+        timestamp: The positions of the timestamp delta.
+        offset: The positions of the offset delta.
+        headers: The number of headers.
+    """
 
     size: int
     lengths: list[int]
@@ -40,7 +59,7 @@ class _Layout(NamedTuple):
 
 
 def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | None:
-    """Checks the run that starts with record `index` of `count`.
+    """Checks the run that begins at position `start`, with record `index` of the batch's `count`.
 
     Returns None if the caller must check that record by itself.
     """
@@ -48,26 +67,31 @@ def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | Non
         layout = _layout(data, start)
     except IndexError, CorruptRecordError:
         return None
-    expected = _ONE_BYTE_DELTAS if index < len(_ONE_BYTE_DELTAS[0]) else _TWO_BYTE_DELTAS
-    if layout is None or len(layout.offset) != len(expected):
+    expected_offset_columns = (
+        _ONE_BYTE_DELTAS if index < len(_ONE_BYTE_DELTAS[0]) else _TWO_BYTE_DELTAS
+    )
+    if layout is None or len(layout.offset) != len(expected_offset_columns):
         return None
     size = layout.size
-    records = min(count - index, len(expected[0]) - index, (len(data) - start) // size)
+    records = min(
+        count - index, len(expected_offset_columns[0]) - index, (len(data) - start) // size
+    )
     if records <= 0:
         return None
 
     def column(position: int) -> bytes:
         return data[position : start + records * size : size]
 
+    # Each column may shorten the run: it ends where a length or the timestamp's width changes.
     for position in layout.lengths:
         records = _equal_prefix(column(position))
     for position in layout.timestamp:
         records = _equal_prefix(column(position).translate(_CONTINUATION_BIT))
-    for position, deltas in zip(layout.offset, expected, strict=True):
-        if not deltas.startswith(column(position), index):
+    for position, expected_column in zip(layout.offset, expected_offset_columns, strict=True):
+        if not expected_column.startswith(column(position), index):
             return None
-    encoded = set(zip(*map(column, layout.timestamp), strict=True))
-    timestamps = {read_varlong(bytes(record), 0)[0] for record in encoded}
+    encoded_timestamps = set(zip(*map(column, layout.timestamp), strict=True))
+    timestamps = {read_varlong(bytes(varint), 0)[0] for varint in encoded_timestamps}
     return RecordRun(records, start + records * size, timestamps, layout.keyed, layout.headers)
 
 
@@ -81,17 +105,20 @@ def _layout(data: bytes, start: int) -> _Layout | None:
     if length <= 0 or not data.startswith(data[start:at], end):
         return None
     lengths = list(range(start, at))
+    # One byte of attributes precedes the timestamp delta.
     timestamp = range(at + 1, read_varlong(data, at + 1)[1])
     _, at = read_varint(data, timestamp.stop)
     offset = range(timestamp.stop, at)
 
     def read_length(*, skip: bool = True) -> int:
+        """Reads a length and notes its positions. With `skip`, also moves past that many bytes."""
         nonlocal at
         value, after = read_varint(data, at)
         lengths.extend(range(at, after))
         at = after + max(value, 0) if skip else after
         return value
 
+    # The key, the value, and then a key and a value for each header. A negative length means null.
     keyed = read_length() >= 0
     read_length()
     headers = read_length(skip=False)
@@ -105,5 +132,6 @@ def _layout(data: bytes, start: int) -> _Layout | None:
 
 
 def _equal_prefix(column: bytes) -> int:
+    """Returns how many leading bytes of a column equal its first byte."""
     first = column[:1]
     return len(column) if column == first * len(column) else len(column) - len(column.lstrip(first))

@@ -1,6 +1,14 @@
-"""Structural check of a batch's records without materializing them; runs on every produce."""
+"""Structural check of a batch's records without materializing them; runs on every produce.
+
+Varints are zig-zag encoded: the top bit of a byte (0x80) says that another byte follows, and the
+lowest bit of the first byte is the sign. So `not byte & 0x81` means a non-negative number in one
+byte, whose value is `byte >> 1`.
+
+A *run* is a sequence of records whose fields have equal sizes, which `scan_run` checks in bulk.
+"""
 
 import itertools
+from typing import Final
 
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.record_runs import MIN_RUN, scan_run
@@ -8,6 +16,10 @@ from aquifer_core.formats.batches.varint import append_varint, read_varint, read
 from aquifer_core.formats.batches.work_meter import UNMETERED, WorkMeter
 
 __all__ = ["renumber_records", "scan_records"]
+
+_MAX_SHORT_RUNS: Final = 2
+_RUNS_WITH_FULL_LOOKAHEAD: Final = 4
+_LOOKAHEAD_FACTOR: Final = 8
 
 
 def scan_records(  # noqa: C901, PLR0912, PLR0915
@@ -24,43 +36,45 @@ def scan_records(  # noqa: C901, PLR0912, PLR0915
     Raises:
         CorruptRecordError: A record is malformed, or the count is wrong.
     """
-    first, at, deltas, keyed = (
+    checked_in_runs, at, timestamp_deltas, all_keyed = (
         (0, 0, set(), True) if count < MIN_RUN else _scan_runs(data, count, meter)
     )
     sequential = True
-    index = first
-    previous = previous_wide = -1
+    index = checked_in_runs
+    last_one_byte_delta = last_two_byte_delta = -1
     try:
-        for index in meter.paced(range(first, count)):
+        for index in meter.paced(range(checked_in_runs, count)):
             # Record length. The lowest bit of a varint is its sign.
             byte = data[at]
             if not byte & 0x81:
                 at += 1
                 end = at + (byte >> 1)
             elif not byte & 1 and (high := data[at + 1]) < 0x80:
+                # Two bytes. `high - 1` cancels the continuation bit, which `byte >> 1` counts as 64.
                 at += 2
                 end = at + (byte >> 1) + (high - 1) * 64
             else:
                 size, at = read_varint(data, at)
                 end = at + size
-            # Attributes, then the timestamp delta, which usually repeats.
+            # Attributes, then the timestamp delta. It usually repeats, so its encoded bytes are
+            # first compared with those of the last delta of the same width.
             byte = data[at + 1]
-            if byte == previous:
+            if byte == last_one_byte_delta:
                 at += 2
-            elif byte >= 0x80 and byte << 8 | data[at + 2] == previous_wide:
+            elif byte >= 0x80 and byte << 8 | data[at + 2] == last_two_byte_delta:
                 at += 3
             elif not byte & 0x81:
-                previous = byte
+                last_one_byte_delta = byte
                 at += 2
-                deltas.add(byte >> 1)
+                timestamp_deltas.add(byte >> 1)
             else:
                 if byte < 0x80:
-                    previous = byte
+                    last_one_byte_delta = byte
                 elif data[at + 2] < 0x80:
-                    previous_wide = byte << 8 | data[at + 2]
+                    last_two_byte_delta = byte << 8 | data[at + 2]
                 delta, at = read_varlong(data, at + 1)
-                deltas.add(delta)
-            # Offset delta.
+                timestamp_deltas.add(delta)
+            # Offset delta. It stays zig-zag encoded in `byte`, where it should be twice the index.
             byte = data[at]
             if byte < 0x80:
                 at += 1
@@ -73,17 +87,17 @@ def scan_records(  # noqa: C901, PLR0912, PLR0915
             if byte != index + index and sequential:
                 sequential = False
                 meter.needs_renumbering(count)
-            # Key.
+            # Key. The byte 1 encodes the length -1, which means null.
             byte = data[at]
             if byte == 1:
                 at += 1
-                keyed = False
+                all_keyed = False
             elif not byte & 0x81:
                 at += 1 + (byte >> 1)
             else:
                 size, at = read_varint(data, at)
                 at += max(size, 0)
-                keyed = keyed and size >= 0
+                all_keyed = all_keyed and size >= 0
             # Value.
             byte = data[at]
             if not byte & 0x81:
@@ -93,6 +107,7 @@ def scan_records(  # noqa: C901, PLR0912, PLR0915
             else:
                 size, at = read_varint(data, at)
                 at += max(size, 0)
+            # Headers. A zero byte means that there are none.
             at = _skip_headers(data, at, meter) if data[at] else at + 1
             if at != end:
                 raise CorruptRecordError(f"the fields of record {index} do not match its length")
@@ -100,30 +115,45 @@ def scan_records(  # noqa: C901, PLR0912, PLR0915
         raise CorruptRecordError(f"record {index} of {count} is truncated") from None
     if at != len(data):
         raise CorruptRecordError(f"{count} records take {at} bytes, but the batch has {len(data)}")
-    return deltas, keyed, sequential
+    return timestamp_deltas, all_keyed, sequential
 
 
 def _scan_runs(data: bytes, count: int, meter: WorkMeter) -> tuple[int, int, set[int], bool]:
-    """Checks the leading records of equal layout; returns their count, end, deltas and keyedness."""
+    """Checks the batch's leading records in runs, for as long as runs are worthwhile.
+
+    Returns:
+        The number of records checked, the position after them, their distinct timestamp deltas, and
+            whether all of them have a key.
+    """
     deltas: set[int] = set()
     keyed = True
     index = at = short_runs = runs = 0
-    stop = count
-    # Growing timestamp and offset deltas each end a run early.
-    while count - index >= MIN_RUN and short_runs <= 2 and (run := scan_run(data, at, index, stop)):
+    lookahead_end = count
+    # Two short runs are tolerated, because the timestamp delta and the offset delta each end a run
+    # early when they grow by a byte.
+    while (
+        count - index >= MIN_RUN
+        and short_runs <= _MAX_SHORT_RUNS
+        and (run := scan_run(data, at, index, lookahead_end))
+    ):
         index, at = index + run.records, run.end
         deltas |= run.timestamp_deltas
         keyed &= run.keyed
         short_runs += run.records < MIN_RUN
         if run.headers_each:
             meter.add_headers(run.headers_each, run.records)
-        # A run costs as much as the records that it looks at, however early it ends.
-        if (runs := runs + 1) > 4:
-            stop = min(count, index + 8 * max(run.records, MIN_RUN))
+        # A run costs as much as the records that it looks at, however early it ends. So after a
+        # few runs, the next one looks only at a multiple of the last one's length.
+        if (runs := runs + 1) > _RUNS_WITH_FULL_LOOKAHEAD:
+            lookahead_end = min(count, index + _LOOKAHEAD_FACTOR * max(run.records, MIN_RUN))
     return index, at, deltas, keyed
 
 
 def _skip_headers(data: bytes, at: int, meter: WorkMeter) -> int:
+    """Returns the position after a record's headers, whose count is at `at`.
+
+    Each header is a key, which must not be null, and a value, which may be null.
+    """
     count, at = read_varint(data, at)
     if count < 0:
         raise CorruptRecordError(f"header count {count} is negative")
@@ -151,12 +181,12 @@ def renumber_records(data: bytes, meter: WorkMeter = UNMETERED) -> bytes:
     for index in meter.paced(itertools.count()):
         if at >= len(data):
             break
-        size, start = read_varint(data, at)
-        _, offset_at = read_varlong(data, start + 1)
+        size, body_at = read_varint(data, at)
+        _, offset_at = read_varlong(data, body_at + 1)
         _, key_at = read_varint(data, offset_at)
-        head = bytearray(data[start:offset_at])
-        append_varint(head, index)
-        at = start + size
-        append_varint(out, len(head) + at - key_at)
-        out += head + data[key_at:at]
+        fields_before_key = bytearray(data[body_at:offset_at])
+        append_varint(fields_before_key, index)
+        at = body_at + size
+        append_varint(out, len(fields_before_key) + at - key_at)
+        out += fields_before_key + data[key_at:at]
     return bytes(out)

@@ -16,8 +16,10 @@ _PAUSE_EVERY: Final = 256
 def first_record_since(
     batch: RecordBatch, timestamp_ms: int, start_offset: int
 ) -> tuple[int, int] | None:
-    """Returns timestamp and offset of the first record at or after both `timestamp_ms` and
-    `start_offset`. Call it in a worker thread.
+    """Returns the timestamp and offset of the first record that reaches both given bounds, or None.
+
+    The record's timestamp is at least `timestamp_ms`, and its offset at least `start_offset`. Call
+    this in a worker thread.
 
     Raises:
         CorruptRecordError: The batch cannot be decompressed, or its records do not match its
@@ -25,24 +27,25 @@ def first_record_since(
     """
     data = decompress_records(batch.codec, batch.records_data)
     is_append_time = batch.timestamp_type is TimestampType.LOG_APPEND_TIME
-    base_ms, end = batch.base_timestamp_ms, 0
+    base_ms, record_end = batch.base_timestamp_ms, 0
     try:
-        for number in range(1, batch.record_count + 1):
-            size, at = read_varint(data, end)
-            end = at + size
+        for records_read in range(1, batch.record_count + 1):
+            size, at = read_varint(data, record_end)
+            record_end = at + size
             delta_ms, at = read_varlong(data, at + 1)
-            if not at < end <= len(data):
+            if not at < record_end <= len(data):
                 raise CorruptRecordError(f"{batch!r} has a malformed record")
-            found_ms = batch.max_timestamp_ms if is_append_time else as_int64(base_ms + delta_ms)
-            if found_ms >= timestamp_ms:
+            record_ms = batch.max_timestamp_ms if is_append_time else as_int64(base_ms + delta_ms)
+            if record_ms >= timestamp_ms:
                 offset = batch.base_offset + read_varint(data, at)[0]
                 if offset >= start_offset:
-                    return found_ms, offset
-            if not number % _PAUSE_EVERY:
+                    return record_ms, offset
+            if not records_read % _PAUSE_EVERY:
                 # Releases the GIL, for which an event loop would wait 5 ms after each system call.
                 time.sleep(0)
     except IndexError:
-        end = -1
-    if end != len(data):
+        # The data is truncated, which the check below reports.
+        record_end = -1
+    if record_end != len(data):
         raise CorruptRecordError(f"the records of {batch!r} do not match its length")
     return None

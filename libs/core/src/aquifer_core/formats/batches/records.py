@@ -142,12 +142,14 @@ def encode_batch(
             len(records),
         )
 
+    # The CRC covers the header from the attributes on, and then the payload.
     return header(crc32c(payload, crc32c(header(0)[ATTRIBUTES_POSITION:]))) + payload
 
 
 def _records_bytes(
     batch: RecordBatch, decompress: Callable[[CompressionCodec, memoryview], bytes] | None
 ) -> bytes:
+    """Return the batch's encoded records, decompressed if it has a codec."""
     codec = batch.codec
     if codec is CompressionCodec.NONE:
         return bytes(batch.records_data)
@@ -162,6 +164,11 @@ def _records_bytes(
 def _decode_record(
     data: bytes, position: int, batch: RecordBatch, fixed_timestamp_ms: int | None
 ) -> tuple[Record, int]:
+    """Decode the record at a position; return it and the position after it.
+
+    `fixed_timestamp_ms` is the timestamp of every record in a LogAppendTime batch, and otherwise
+    None.
+    """
     length, position = read_varint(data, position)
     end = position + length
     if length < 0 or end > len(data):
@@ -189,6 +196,7 @@ def _decode_record(
 def _read_headers(
     data: bytes, position: int, batch: RecordBatch
 ) -> tuple[tuple[tuple[str, bytes | None], ...], int]:
+    """Decode a record's headers; return their keys and values, and the position after them."""
     count, position = read_varint(data, position)
     if count == 0:
         return (), position
@@ -205,6 +213,7 @@ def _read_headers(
 
 
 def _read_nullable(data: bytes, position: int, batch: RecordBatch) -> tuple[bytes | None, int]:
+    """Return a length-prefixed field (None if its length is negative) and the position after it."""
     length, position = read_varint(data, position)
     if length < 0:
         return None, position
@@ -215,7 +224,7 @@ def _read_nullable(data: bytes, position: int, batch: RecordBatch) -> tuple[byte
 
 
 def _encode_record(record: Record, base_offset: int, base_timestamp_ms: int) -> bytes:
-    body = bytearray(1)
+    body = bytearray(1)  # the attributes, unused
     append_varint(body, record.timestamp_ms - base_timestamp_ms)
     append_varint(body, record.offset - base_offset)
     _append_nullable(body, record.key)

@@ -33,15 +33,19 @@ def read_varint(data: bytes, position: int) -> tuple[int, int]:
 
 
 def read_varlong(data: bytes, position: int) -> tuple[int, int]:
-    """Read a number of at most 10 bytes; like `read_varint` otherwise."""
+    """Read a number of at most 10 bytes; returns it and the position after it.
+
+    It raises the same errors as `read_varint`.
+    """
     return _read_long_form(data, position, max_bytes=10)
 
 
 def _read_long_form(data: bytes, position: int, *, max_bytes: int) -> tuple[int, int]:
+    """Read a zig-zag number of up to `max_bytes`; returns it and the position after it."""
     encoded = 0
-    for number in range(max_bytes):
-        byte = data[position + number]
-        encoded |= (byte & 0x7F) << (7 * number)
+    for byte_index in range(max_bytes):
+        byte = data[position + byte_index]
+        encoded |= (byte & 0x7F) << (7 * byte_index)
         if byte < 0x80:
-            return (encoded >> 1) ^ -(encoded & 1), position + number + 1
+            return (encoded >> 1) ^ -(encoded & 1), position + byte_index + 1
     raise CorruptRecordError(f"variable length number at byte {position} is too long")

@@ -13,7 +13,10 @@ _DIGEST: Final = struct.Struct("qq")
 
 
 class OffsetMap:
-    """An open-addressing table from a key's 128-bit digest to an offset."""
+    """An open-addressing table from a key's 128-bit digest to an offset.
+
+    A slot holds the digest's high and low halves and the offset, which is -1 while it is empty.
+    """
 
     def __init__(self, max_bytes: int, max_keys: int) -> None:
         """Allocates room for `max_keys`, or `max_bytes` if that is less."""
@@ -37,6 +40,7 @@ class OffsetMap:
         return self._offsets[self._find(key)[0]]
 
     def _find(self, key: bytes) -> tuple[int, int, int]:
+        """Returns the key's slot, or the empty one where it belongs, and the halves of its digest."""
         high, low = _DIGEST.unpack(blake2b(key, digest_size=_DIGEST.size).digest())
         slot = high % self._slots
         while self._offsets[slot] >= 0 and (self._high[slot] != high or self._low[slot] != low):

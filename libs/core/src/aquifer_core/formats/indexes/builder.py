@@ -6,8 +6,10 @@ from aquifer_core.formats.indexes import offset_index, time_index
 class IndexBuilder:
     """Indexes batches by the rule of Kafka's `LogSegment.append`.
 
+    A batch gets an entry if it starts more than `interval_bytes` after the last indexed one.
+
     Attributes:
-        max_timestamp_ms: -1 while no batch has one.
+        max_timestamp_ms: The largest timestamp so far; -1 while no batch has one.
     """
 
     def __init__(self, base_offset: int, interval_bytes: int) -> None:
@@ -15,13 +17,13 @@ class IndexBuilder:
         self._base_offset = base_offset
         self._interval_bytes = interval_bytes
         self._offsets, self._times = bytearray(), bytearray()
-        self._indexed_position, self._indexed_ms, self._newest_offset = 0, -1, 0
+        self._indexed_position, self._indexed_ms, self._max_timestamp_offset = 0, -1, 0
 
     def add(self, position: int, last_offset: int, max_timestamp_ms: int) -> None:
         """Indexes the next batch, which starts at `position` in the segment."""
         last_offset -= self._base_offset
         if max_timestamp_ms > self.max_timestamp_ms:
-            self.max_timestamp_ms, self._newest_offset = max_timestamp_ms, last_offset
+            self.max_timestamp_ms, self._max_timestamp_offset = max_timestamp_ms, last_offset
         if position - self._indexed_position > self._interval_bytes:
             self._offsets += offset_index.encode_entry(last_offset, position)
             self._indexed_position = position
@@ -34,5 +36,7 @@ class IndexBuilder:
 
     def _index_time(self) -> None:
         if self.max_timestamp_ms > self._indexed_ms:
-            self._times += time_index.encode_entry(self.max_timestamp_ms, self._newest_offset)
+            self._times += time_index.encode_entry(
+                self.max_timestamp_ms, self._max_timestamp_offset
+            )
             self._indexed_ms = self.max_timestamp_ms

@@ -65,7 +65,11 @@ class EntryIndex[E](ABC):
             )
 
     def _first_slot(self, field: struct.Struct, field_position: int, bound: int) -> int:
-        """Return the first entry whose field reaches the bound; the entry count if none does."""
+        """Return the index of the first entry whose field is at least `bound`, by binary search.
+
+        The field has the format `field`, and is at byte `field_position` of an entry. Returns the
+        entry count if no entry reaches the bound.
+        """
         data, size, low, high = self._data, self.ENTRY_BYTES, 0, self._count
         while low < high:
             middle = (low + high) // 2

@@ -1,4 +1,8 @@
-"""Remote log index: the chunk table of a copied segment and its companion indexes."""
+"""Remote log index: the chunk table of a copied segment, and its companion indexes.
+
+A chunk is a run of whole batches that is stored and verified separately. The companions are an
+offset index and a time index in Kafka's formats, with at most one entry for each chunk.
+"""
 
 import struct
 from bisect import bisect_left, bisect_right
@@ -175,6 +179,7 @@ def decode_entries(data: Buffer, position: int = 0) -> Iterator[tuple[int, Remot
         if magic != _MAGIC:
             raise _corrupt(position, f"has magic {magic}")
         body_start = position + _HEAD.size
+        # The length counts the CRC, which is the last field of the head, and the body.
         end = body_start - _CRC_BYTES + length
         if length < _CRC_BYTES + _BODY.size or end > len(view):
             raise _corrupt(position, f"has length {length}")
@@ -195,33 +200,36 @@ def encode_remote_offset_index(
 ) -> bytes:
     """Build or extend an offset index that points into a remote log index.
 
-    Entries hold a chunk's first offset, so that the floor of an offset (`OffsetIndex.lookup`) is
-    the entry of the chunk which holds it. Chunks that start below what is indexed are left out.
+    Each entry holds a chunk's first offset, so that the greatest entry at or below an offset
+    (`OffsetIndex.lookup`) is that of the chunk which holds the offset. A chunk that does not start
+    above the last indexed offset is left out.
 
     Args:
         positioned_entries: Chunks with the position of their entry in the remote log index.
-        start_offset: The offset in the file's name.
-        after_offset: The offset of the last entry of the index that is continued.
+        start_offset: The index's base offset, which is in its file name.
+        after_offset: When an index is extended, the offset of its last entry.
     """
     out = bytearray()
-    previous = -1 if after_offset is None else after_offset - start_offset
+    last_relative_offset = -1 if after_offset is None else after_offset - start_offset
     for position, entry in positioned_entries:
         relative_offset = entry.first_offset - start_offset
-        if relative_offset > previous:
+        if relative_offset > last_relative_offset:
             out += offset_index.encode_entry(relative_offset, position)
-            previous = relative_offset
+            last_relative_offset = relative_offset
     return bytes(out)
 
 
 def encode_remote_time_index(
     entries: Sequence[RemoteLogIndexEntry], start_offset: int, *, largest_ms: int = -1
 ) -> bytes:
-    """Build a time index: the largest timestamp so far, the last offset of the chunk that holds it.
+    """Build or extend a time index, with an entry for each chunk that raises the largest timestamp.
+
+    An entry holds that timestamp and the chunk's last offset.
 
     Args:
         entries: Chunks in order.
-        start_offset: The offset in the file's name.
-        largest_ms: The last timestamp of the index that is continued.
+        start_offset: The index's base offset, which is in its file name.
+        largest_ms: When an index is extended, the timestamp of its last entry.
     """
     out = bytearray()
     for entry in entries:
@@ -232,6 +240,7 @@ def encode_remote_time_index(
 
 
 def _decode_body(body: memoryview, position: int) -> RemoteLogIndexEntry:
+    """Decode the part of an entry that follows its CRC; `position` is for error messages."""
     *numbers, data_length_bytes, data_id_length = _BODY.unpack_from(body)
     if data_id_length != len(body) - _BODY.size:
         raise _corrupt(position, f"has a remote data id of {data_id_length} bytes")
@@ -247,6 +256,7 @@ def _decode_body(body: memoryview, position: int) -> RemoteLogIndexEntry:
 
 
 def _check_order(entries: Sequence[RemoteLogIndexEntry]) -> None:
+    """Raise `CorruptIndexError` if a chunk is empty, or its offsets do not follow the previous one's."""
     previous_last = -1
     for number, entry in enumerate(entries):
         if entry.data_length_bytes <= 0:
