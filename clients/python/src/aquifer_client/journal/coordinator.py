@@ -1,4 +1,8 @@
-"""Client of the batch coordinator that owns a shard."""
+"""Client of the batch coordinator that owns a shard.
+
+A shard is the coordinated partitions of one journal, and its *owner* is the coordinator that
+assigns their offsets. The *mirror* is the copy of the journal in the bucket.
+"""
 
 import asyncio
 import time
@@ -37,14 +41,15 @@ _MAX_WAITING: Final = 100_000
 
 
 class CoordinatorClient:
-    """Calls a shard's coordinator, once per call, and looks the owner up again after a failure.
+    """Calls the coordinator that owns a shard, without retries. An async context manager.
 
-    An async context manager.
-
-    It also does so while a call is overdue, and fails that call once the shard has another owner.
+    The client looks the owner up again after a failure, and repeatedly while a call is *overdue*,
+    which means a second later than expected. If the shard has another owner, the client closes the
+    old channel, which fails the overdue call.
 
     Raises from every call:
-        UnavailableError: No coordinator serves the shard now, or it did not respond; the outcome is unknown.
+        UnavailableError: No coordinator serves the shard now, or it did not respond; the outcome is
+            unknown.
     """
 
     def __init__(self, shard: int, store: JournalStore, settings: GrpcClientSettings) -> None:
@@ -56,18 +61,18 @@ class CoordinatorClient:
             self._look_up, most_together=_MAX_WAITING
         )
         self._markers = CallBatches(self._write_markers)
-        self._is_current = False
+        self._is_owner_known = False
         self._address = ""
         self._owner: CoordinatorServiceClient | None = None
         self._failed_s = -inf
-        self._overdue: set[object] = set()
+        self._overdue_calls: set[object] = set()
         self._watch: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._overdue.clear()
+        self._overdue_calls.clear()
         if self._watch is not None:
             self._watch.cancel()
             await asyncio.wait([self._watch])
@@ -77,7 +82,7 @@ class CoordinatorClient:
     @property
     def is_troubled(self) -> bool:
         """Whether a call is overdue, or has just failed."""
-        return bool(self._overdue) or time.monotonic() - self._failed_s < 2 * _OVERDUE_S
+        return bool(self._overdue_calls) or time.monotonic() - self._failed_s < 2 * _OVERDUE_S
 
     async def commit(self, commits: Sequence[Commit], ids: Mapping[int, str]) -> list[Result]:
         """Has the coordinator assign offsets to batches. `ids` has the transactional ids by producer id."""
@@ -90,9 +95,11 @@ class CoordinatorClient:
     async def end_transaction(
         self, keys: Sequence[LogKey], end: EndRequest, other_logs: Sequence[tuple[LogKey, int]] = ()
     ) -> list[Result]:
-        """Has the coordinator write a transaction's markers to the given logs.
+        """Has the coordinator write a transaction's markers to the logs `keys`, and returns a result for each.
 
-        `other_logs` has the mirrored end of each of its logs in other shards.
+        Args:
+            other_logs: The transaction's logs in other shards, each with the end offset up to which
+                it is mirrored.
         """
         others = (pb.LogEnd(key=key, end_offset=offset) for key, offset in other_logs)
         request = pb.WriteMarkersRequest(
@@ -103,7 +110,14 @@ class CoordinatorClient:
     async def _write_markers(
         self, requests: Sequence[pb.WriteMarkersRequest]
     ) -> list[pb.WriteMarkersResponse]:
-        """Never repeats a request, because the first might still arrive and end the producer's next transaction."""
+        """Sends the marker requests of several transactions in one call, and returns their responses in order.
+
+        The first request carries the others in its field `further`. A coordinator of an earlier
+        release ignores that field, so those requests are then sent singly.
+
+        A failed request is never repeated, because the first attempt might still arrive and end the
+        producer's next transaction.
+        """
         request, *further = requests
         request.further.extend(further)
         response = await self._call(lambda owner: _send(owner.write_markers, request))
@@ -120,9 +134,17 @@ class CoordinatorClient:
         opens: bool,
         max_wait_s: float,
     ) -> list[Update]:
-        """Returns the updates that the session's followed logs lack.
+        """Reports how far a broker has followed some logs, and returns the updates that those logs lack.
 
-        Also raises `ConcurrentUpdateError` if the session is unknown.
+        Args:
+            session: The id under which the coordinator remembers the broker's logs and positions.
+            positions: The positions that have changed.
+            forgotten: The logs to stop following.
+            opens: Whether this call starts the session.
+            max_wait_s: The longest wait for an update.
+
+        Raises:
+            ConcurrentUpdateError: The coordinator does not know the session.
         """
         request = pb.FollowLogsRequest(
             shard=self._shard,
@@ -132,8 +154,8 @@ class CoordinatorClient:
             forgotten=forgotten,
             max_wait_ms=int(max_wait_s * 1000),
         )
-        # A stream's caller is identified only at its start. A new owner knows no session, so
-        # opening one is checked again.
+        # Long polls share a stream, whose caller is identified only when the stream starts. A new
+        # owner knows no session, so a session is opened by a call of its own, which is checked again.
         is_poll = max_wait_s > 0 and not opens
         response = await self._call(
             lambda owner: (
@@ -148,7 +170,13 @@ class CoordinatorClient:
     async def sync(
         self, keys: Sequence[LogKey], *, mirrored: bool = False, paced: bool = False
     ) -> Sequence[int]:
-        """Returns end offsets that are no lower than any acknowledged one, and -1 for an unknown log."""
+        """Returns each log's end offset, which is no lower than any acknowledged one; -1 for an unknown log.
+
+        Args:
+            mirrored: Also wait until the mirror has everything below these offsets.
+            paced: Let the coordinator wait briefly for similar requests, so that they share an
+                upload to the mirror.
+        """
         request = pb.SyncLogsRequest(shard=self._shard, keys=keys, mirrored=mirrored, paced=paced)
         wait_s = _MIRROR_WAIT_S if mirrored else 0
         response = await self._call(lambda owner: _send(owner.sync_logs, request), wait_s)
@@ -157,7 +185,7 @@ class CoordinatorClient:
     async def _poll(
         self, owner: CoordinatorServiceClient, request: pb.FollowLogsRequest
     ) -> pb.FollowLogsResponse:
-        """Sends a request on a stream, and as a call of its own if that gives no response."""
+        """Sends a request on the shared polling stream, and as a separate call if the stream gives no response."""
         wait_s = request.max_wait_ms / 1000
         polled = await owner.poll_logs.send(
             pb.PollLogsRequest(request=request), _DEADLINE_S + wait_s
@@ -169,44 +197,52 @@ class CoordinatorClient:
     async def _call[Response](
         self, send: Callable[[CoordinatorServiceClient], Awaitable[Response]], wait_s: float = 0
     ) -> Response:
+        """Calls `send` with the client of the shard's owner, and returns the response.
+
+        Args:
+            wait_s: How long the coordinator may hold the request on purpose. The call is overdue
+                `_OVERDUE_S` after that.
+        """
         timer = asyncio.get_running_loop().call_later(wait_s + _OVERDUE_S, self._note_overdue, send)
         try:
             return await send(await self._current_owner())
         except (NotLeaderError, UnavailableError, DeadlineExceededError) as error:
-            self._is_current, self._failed_s = False, time.monotonic()
+            self._is_owner_known, self._failed_s = False, time.monotonic()
             raise UnavailableError(f"the batch coordinator is unavailable: {error}") from error
         finally:
             timer.cancel()
-            self._overdue.discard(send)
+            self._overdue_calls.discard(send)
 
     def _note_overdue(self, call: object) -> None:
-        self._overdue.add(call)
+        self._overdue_calls.add(call)
         if self._watch is None or self._watch.done():
             self._watch = asyncio.create_task(self._watch_owner())
 
     async def _watch_owner(self) -> None:
-        while self._overdue:
+        while self._overdue_calls:
             with suppress(AquiferError):
                 await self._connect()
             await asyncio.sleep(_LOOKUP_PAUSE_S)
 
     async def _current_owner(self) -> CoordinatorServiceClient:
-        if not self._is_current:
+        if not self._is_owner_known:
             await self._lookups.answer(None)
         assert self._owner is not None
         return self._owner
 
     async def _look_up(self, callers: Sequence[None]) -> Sequence[None]:
-        """Finds the shard's owner and connects.
+        """Connects to the shard's owner unless it is known, on behalf of a batch of waiting callers.
 
-        Callers share a lookup, so they do not wait for one failure after another.
+        The callers share one lookup, so they do not wait for one failure after another. `callers`
+        is returned because the batcher needs a result for each.
         """
-        if not self._is_current:
+        if not self._is_owner_known:
             await self._connect()
-            self._is_current = True
+            self._is_owner_known = True
         return callers
 
     async def _connect(self) -> None:
+        """Looks up the owner's address. If it has changed, connects to it and closes the previous channel."""
         shards = (await self._store.describe()).shards
         address = next((shard.address for shard in shards if shard.shard == self._shard), "")
         if not address:

@@ -75,11 +75,10 @@ class GrpcJournalStore:
         await self._metadata.release_shard.within(_CLAIM_DEADLINE_S)(lease=lease_to_pb(lease))
 
     async def append(self, lease: Lease, previous: Head, added: Round | None) -> bool:
-        """Appends the round `added` after the head `previous`. If `added` is None, only checks the
-        lease and the head.
+        """Appends the round `added` if the head is `previous`. If `added` is None, only checks the head.
 
-        Returns the metadata service's report of whether the database is protected against losing
-        commits.
+        Returns whether the rounds so far are *protected*: known to survive the loss of the
+        database's machine.
         """
         lease_message = lease_to_pb(lease)
         head = pb.JournalHead(sequence=previous.sequence, hash=previous.hash)

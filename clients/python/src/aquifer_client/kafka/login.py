@@ -1,6 +1,7 @@
-"""Logins that one machine hands to another.
+"""Makes Kafka client security properties portable, so that one machine can hand its login to another.
 
-They name no file, so the receiver cannot be made to send one of its own.
+A link, which copies another cluster's topics, stores such a login. Portable properties name no
+file, so the receiver cannot be made to send one of its own files.
 """
 
 import os
@@ -19,21 +20,26 @@ _JAAS: Final = "sasl.jaas.config"
 
 
 def portable(properties: Mapping[str, str]) -> dict[str, str]:
-    """Returns valid security properties, under Java's names, with the content of their trust store and key store.
+    """Returns the security properties with the trust store and key store inlined as PEM text.
+
+    The given properties must be valid and have Java's names. Those that only concern Java's client
+    are dropped.
 
     Raises:
-        InvalidConfigurationError: They need another file.
+        InvalidConfigurationError: The properties name a file that cannot be inlined.
     """
-    rest = _with_stores({key: value for key, value in properties.items() if not is_ignored(key)})
-    if ENDPOINT in rest and rest.get(_JAAS, "").strip():
+    inlined = _with_inlined_stores(
+        {key: value for key, value in properties.items() if not is_ignored(key)}
+    )
+    if ENDPOINT in inlined and inlined.get(_JAAS, "").strip():
         # Java takes the stores for the identity provider from the login module.
-        module = parse_login_module(rest[_JAAS], lenient=True)
+        module = parse_login_module(inlined[_JAAS], lenient=True)
         if any(key.endswith(".location") for key, _ in module.options):
-            rest[_JAAS] = format_login_module(
-                module.name or "OAuth", _with_stores(dict(module.options))
+            inlined[_JAAS] = format_login_module(
+                module.name or "OAuth", _with_inlined_stores(dict(module.options))
             )
-    check_portable(rest)
-    return rest
+    check_portable(inlined)
+    return inlined
 
 
 def check_portable(properties: Mapping[str, str]) -> None:
@@ -51,24 +57,29 @@ def check_portable(properties: Mapping[str, str]) -> None:
             raise invalid(key, "names a file, which a link cannot use; give its content as PEM")
 
 
-def _with_stores(rest: dict[str, str]) -> dict[str, str]:
+def _with_inlined_stores(properties: dict[str, str]) -> dict[str, str]:
+    """Returns the properties with those of the trust store and key store replaced by PEM text.
+
+    The stores' original properties are removed from the argument too.
+    """
     from aquifer_client.kafka_tls.conversion import certificates_in_text  # noqa: PLC0415
 
-    trust, identity = stores.Trust.take(rest), stores.Identity.take(rest)
+    trust, identity = stores.Trust.take(properties), stores.Identity.take(properties)
     if os.path.isdir(trust.location):
         raise invalid(stores.TRUSTSTORE, "is a folder, which a link cannot store; name one file")
-    trusted = trust.location and certificates_in_text(
+    ca_file_pem = trust.location and certificates_in_text(
         stores.TRUSTSTORE, _text(stores.TRUSTSTORE, trust.location)
     )
     key_pem = identity.key_pem or _text(stores.KEY_FILE, identity.key_file)
     inlined = {
-        stores.CERTIFICATES: trust.pem or trusted,
+        stores.CERTIFICATES: trust.pem or ca_file_pem,
         stores.CHAIN: identity.chain_pem or _text(stores.KEYSTORE, identity.chain_file),
         stores.KEY: key_pem,
         "ssl.key.password": key_pem and identity.password,
     }
-    return rest | {key: value for key, value in inlined.items() if value}
+    return properties | {key: value for key, value in inlined.items() if value}
 
 
 def _text(name: str, location: str) -> str:
+    """Returns the text of the file that the property `name` gives, or "" if `location` is empty."""
     return location and stores.read_pem(name, location)
