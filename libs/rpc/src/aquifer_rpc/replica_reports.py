@@ -11,7 +11,10 @@ SILENT_MS: Final = 60_000
 
 
 def source_findings(state: DescribeReadReplicaResponse) -> list[Finding]:
-    """Returns what is wrong with following the source. A cluster that is no read replica has no findings."""
+    """Returns a finding if a read replica cannot follow its source cluster, or follows no topic.
+
+    A cluster that is not a read replica has no findings.
+    """
     source, report = f"cluster {state.source_cluster_id}", state.report
     if not state.source_cluster_id:
         return []

@@ -50,7 +50,10 @@ def incoming_trace(metadata: Mapping[str, str]) -> Context:
 
 
 def outgoing_metadata(span: trace.Span) -> list[tuple[str, str]]:
-    """Metadata for a call: the trace context of its span and the current (or a new) request id."""
+    """Returns the headers for a call: its span's trace context, and the current or a new request id.
+
+    Inside `despite_outdated_database` or `audited_by_caller`, the header for that block is added.
+    """
     carrier: dict[str, str] = {REQUEST_ID_KEY: REQUEST_ID.get() or new_request_id()}
     if _propagator is not _W3C or span is not trace.INVALID_SPAN:
         _propagator.inject(carrier, context=trace.set_span_in_context(span))
@@ -72,16 +75,20 @@ def is_recovering() -> bool:
 
 
 def despite_outdated_database() -> AbstractContextManager[None]:
-    """Has the calls in the block served even from a database that has lost commits. For diagnosis and repair only."""
+    """Asks servers to serve the calls in the block even from a database that has lost commits.
+
+    Use it only for diagnosis and repair.
+    """
     return set_within(_RECOVERING, True)
 
 
 @contextmanager
 def untraced() -> Iterator[None]:
-    """Keeps the calls in the block from being sampled, here or at their servers.
+    """Keeps the calls in the block from being sampled, in this process or at their servers.
 
-    For a client that polls and exports no traces itself.
+    This is for a client that polls and exports no traces itself.
     """
+    # A trace id and a span id. Neither may be 0, which would make the context invalid.
     ids = int.from_bytes(os.urandom(16)) | 1, 1
     unsampled = trace.NonRecordingSpan(trace.SpanContext(*ids, is_remote=False))
     with trace.use_span(unsampled):
@@ -100,7 +107,7 @@ def current_trace_id() -> str:
 
 
 def sampled_trace_id() -> str:
-    """As `current_trace_id`, but also empty if the trace is not exported."""
+    """Returns the current span's trace id in hex, or "" if there is none or it is not exported."""
     is_sampled = trace.get_current_span().get_span_context().trace_flags.sampled
     return current_trace_id() if is_sampled else ""
 

@@ -1,6 +1,8 @@
-"""Leaves out of a log's description the leader epochs that its caller has.
+"""Shortens a log's description by omitting the leader epochs that the caller already knows.
 
-A log whose start stays gains epochs with every rollout, and needs them all for truncation and for reading its segments.
+A log whose start offset does not move gains epochs with every rollout, and needs them all for
+truncation and for reading its segments. So the caller sends a fingerprint of the epochs that it
+knows (their count, and the first and last entry), and the broker returns only the later ones.
 """
 
 from dataclasses import replace
@@ -17,7 +19,10 @@ Epochs = tuple[LeaderEpochEntry, ...]
 
 
 def query_with_known_epochs(query: LogQuery, known: Epochs) -> pb.DescribeLog:
-    """Builds the request of a caller that has these epochs from an earlier description, by any broker."""
+    """Builds a request for a log's description that says which epochs the caller knows.
+
+    `known` may come from an earlier description by any broker.
+    """
     message = broker_log.log_query_to_pb(query)
     if known:
         message.known_epochs.CopyFrom(_identity(known, len(known)))
@@ -27,7 +32,10 @@ def query_with_known_epochs(query: LogQuery, known: Epochs) -> pb.DescribeLog:
 def description_without_known_epochs(
     tip: TopicIdPartition, log: LogDescription | None, known: pb.KnownEpochs
 ) -> pb.LogDescription:
-    """Builds a description. It has all epochs unless they begin with the known ones."""
+    """Converts a log's description, omitting its first epochs if they are those that the caller knows.
+
+    If the log's epochs do not begin with the known ones, the message has all of them.
+    """
     if log is None or not 0 < known.count <= len(log.leader_epochs):
         return broker_log.log_description_to_pb(tip, log)
     if _identity(log.leader_epochs, known.count) != known:
@@ -41,7 +49,7 @@ def description_without_known_epochs(
 def description_with_known_epochs(
     message: pb.LogDescription, known: Epochs
 ) -> LogDescription | None:
-    """Reads the response to `query_with_known_epochs`."""
+    """Converts a log's description, and restores the `known` epochs if the broker has omitted them."""
     log = broker_log.log_description_from_pb(message)
     if log is None or not message.omits_known_epochs:
         return log
@@ -52,6 +60,7 @@ def description_with_known_epochs(
 
 
 def _identity(epochs: Epochs, count: int) -> pb.KnownEpochs:
+    """Returns the fingerprint of the first `count` epochs: their count, and the first and last entry."""
     first, last = (
         partition_pb2.LeaderEpochEntry(epoch=entry.epoch, start_offset=entry.start_offset)
         for entry in (epochs[0], epochs[count - 1])

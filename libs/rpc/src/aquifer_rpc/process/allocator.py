@@ -11,10 +11,14 @@ _MMAP_BYTES: Final = 8 * 1024 * 1024
 
 
 def keep_freed_memory() -> bool:
-    """Makes glibc allocate messages on the heap and retain up to 64 MiB of freed memory. False without glibc.
+    """Makes glibc allocate messages on the heap, and keep up to 64 MiB of freed memory for reuse.
 
-    With its defaults, streams of 1 MiB messages fault their pages in again for each message: measured here,
-    that costs two thirds of the CPU time and of the throughput. Idempotent; once per process, at its start.
+    With glibc's defaults, streams of 1 MiB messages fault their pages in again for each message. In
+    a measurement, that cost two thirds of the CPU time and of the throughput. Call this once, when
+    the process starts; a further call does no harm.
+
+    Returns:
+        Whether the settings were applied. They are not without glibc.
     """
     try:
         mallopt = ctypes.CDLL(None).mallopt

@@ -27,9 +27,10 @@ def is_provider_key(key: str) -> bool:
 
 
 class ConfigProviders:
-    """The providers that some properties declare.
+    """Resolves placeholders with the config providers that a set of properties declares.
 
-    Kafka keeps a placeholder that has no value as text; here that is an error.
+    A placeholder is `${alias:name}` or `${alias:path:name}`, where `alias` names a provider. Kafka
+    keeps a placeholder that has no value as text, but here that is an error.
     """
 
     def __init__(self, properties: Mapping[str, str]) -> None:
@@ -37,17 +38,20 @@ class ConfigProviders:
         self._properties = properties
 
     def resolve(self, key: str, value: str) -> str:
-        """Returns a property's value with its placeholders replaced. A provided value is not searched for more.
+        """Returns the value of the property `key` with its placeholders replaced.
+
+        The text that a provider supplies is not searched for further placeholders.
 
         Raises:
-            InvalidConfigurationError: a placeholder has no value. The message names it, and has no provided value.
+            InvalidConfigurationError: A placeholder has no value. The message names the
+                placeholder, and never contains a value from a provider.
         """
 
         def provided(placeholder: re.Match[str]) -> str:
             alias, path, name = placeholder.groups("")
             class_name = self._setting(alias, "class")
             if alias not in self._aliases or not class_name:
-                # The rest is not quoted, because it may be part of a password.
+                # Only the alias is quoted, because the rest may be part of a password.
                 raise refused(
                     key,
                     f"{key} has a placeholder ${{{alias}:...}}, but no such config provider is "
@@ -68,11 +72,17 @@ class ConfigProviders:
         return resolved.strip() if count else value
 
     def _setting(self, alias: str, name: str) -> str:
-        """Returns a provider's property, also from a reader that puts keys in lower case."""
+        """Returns one of a provider's own properties, or "". Its key may also be in lower case."""
         key = f"{_PROVIDERS}.{alias}.{name}"
         return self._properties.get(key) or self._properties.get(key.lower(), "")
 
     def _look_up(self, key: str, alias: str, class_name: str, path: str, name: str) -> str:
+        """Returns the value of one placeholder in the property `key`.
+
+        `name` is an environment variable, a key in the properties file at `path`, or a file in the
+        directory at `path`, depending on the provider's class. The text of a `ValueError` continues
+        the sentence "KEY has the placeholder ..., but".
+        """
         if class_name == _ENV:
             return self._variable(alias, path, name)
         if class_name not in (_FILE, _DIRECTORY):
@@ -90,6 +100,11 @@ class ConfigProviders:
         return decode_edited_text((location / name).read_bytes())
 
     def _variable(self, alias: str, path: str, name: str) -> str:
+        """Returns the environment variable `name`, if the provider's allowlist permits it.
+
+        Raises:
+            ValueError: The placeholder has a path, or the variable is not allowed or not set.
+        """
         if path:
             raise ValueError(
                 f"its config provider takes no path or default; write ${{{alias}:NAME}}"
@@ -106,6 +121,7 @@ class ConfigProviders:
         return os.environ[name]
 
     def _allowed_path(self, alias: str, path: str) -> Path:
+        """Returns the path, after checking that it is under the provider's `allowed.paths`, if any."""
         if not (allowed := self._setting(alias, "param.allowed.paths")):
             return Path(path)
         location = Path(os.path.normpath(path))
@@ -118,7 +134,7 @@ class ConfigProviders:
 
 
 def _entry_of(file: Path, name: str, key: str) -> str:
-    """Returns the last value of `name` in a properties file, for use in the property `key`."""
+    """Returns the last value of `name` in a properties file, after checking it for the property `key`."""
     text = decode_edited_text(file.read_bytes())
     entries = [(line, entry) for line, entry in iter_properties(text) if entry.key == name]
     if not entries:

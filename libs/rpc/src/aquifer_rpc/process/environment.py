@@ -24,12 +24,13 @@ def load_settings[S: BaseSettings](
     """Reads the settings of a process from its environment.
 
     Args:
-        settings_type: a `BaseSettings` class with `env_nested_delimiter` "__".
-        prefix: of the variables, for example `AQUIFER_STORAGE_`.
-        environ: defaults to `os.environ`; another mapping is used only to check names.
+        settings_type: A `BaseSettings` class whose `env_nested_delimiter` is "__".
+        prefix: The prefix of the variables, for example `AQUIFER_STORAGE_`.
+        environ: The variables whose names are checked, by default `os.environ`. The values always
+            come from `os.environ`.
 
     Raises:
-        InvalidConfigurationError: a prefixed variable is unknown or has an invalid value.
+        InvalidConfigurationError: A variable with the prefix is unknown or has an invalid value.
     """
     refuse_unknown_variables(settings_type, prefix, os.environ if environ is None else environ)
     try:
@@ -52,28 +53,38 @@ def is_in_environment(
 def refuse_unknown_variables(
     settings_type: type[BaseModel], prefix: str, environ: Mapping[str, str]
 ) -> None:
-    """Refuses variables that begin with the prefix and name no setting: pydantic-settings ignores them silently.
+    """Refuses variables that begin with the prefix but name no setting.
+
+    pydantic-settings would ignore them silently. Any key is accepted below a setting that is a
+    mapping, and so are the variables that Kubernetes sets for Services.
 
     Raises:
-        InvalidConfigurationError: names the variable and the nearest real one.
+        InvalidConfigurationError: The message names the variable and the most similar real one.
     """
     known = dict(_variables(settings_type, prefix.upper()))
-    open_ended = tuple(f"{name}{NESTED_DELIMITER}" for name, closed in known.items() if not closed)
+    mapping_prefixes = tuple(
+        f"{name}{NESTED_DELIMITER}" for name, has_fixed_keys in known.items() if not has_fixed_keys
+    )
     for name in sorted(environ):
         upper = name.upper()
-        if not upper.startswith(prefix.upper()) or upper in known or upper.startswith(open_ended):
+        if (
+            not upper.startswith(prefix.upper())
+            or upper in known
+            or upper.startswith(mapping_prefixes)
+        ):
             continue
         if _is_service_link(name, environ):
             continue
-        close = difflib.get_close_matches(upper, known, n=1, cutoff=0.5)
-        remedy = f"did you mean {close[0]}?" if close else "remove it"
+        similar = difflib.get_close_matches(upper, known, n=1, cutoff=0.5)
+        remedy = f"did you mean {similar[0]}?" if similar else "remove it"
         raise refused(name, f"{name} is not a setting; {remedy}")
 
 
 def _is_service_link(name: str, environ: Mapping[str, str]) -> bool:
     """Whether Kubernetes set the variable for a Service such as `aquifer-storage` or `aquifer-storage-lb`.
 
-    Every Service gets `NAME_SERVICE_HOST`, so a lone `AQUIFER_STORAGE_PORT=7100` is still a mistake.
+    Every Service gets `NAME_SERVICE_HOST`, so a variable counts only if that one exists beside it.
+    A lone `AQUIFER_STORAGE_PORT=7100` is still a mistake.
     """
     services = (
         key.removesuffix("SERVICE_HOST") for key in environ if key.endswith("_SERVICE_HOST")
@@ -85,7 +96,10 @@ def _is_service_link(name: str, environ: Mapping[str, str]) -> bool:
 
 
 def suspicious_secrets(settings: BaseModel, prefix: str = "") -> Iterator[str]:
-    """Describes secrets that seem to include syntax of an env file, which `docker --env-file` keeps."""
+    """Yields a warning for each secret that seems to contain quotes, a comment or padding by mistake.
+
+    `docker --env-file` keeps such syntax of an env file in the value.
+    """
     for field, value in settings:
         name = prefix + field.upper()
         if isinstance(value, BaseModel):
@@ -98,17 +112,20 @@ def suspicious_secrets(settings: BaseModel, prefix: str = "") -> Iterator[str]:
 
 
 def _variables(model: type[BaseModel], prefix: str) -> Iterator[tuple[str, bool]]:
-    """Every variable name of a model, and whether it is a leaf."""
+    """Yields the name of each variable of a settings model, and False with it if it is a mapping.
+
+    A mapping accepts any key below its name. Nested models are included.
+    """
     for field_name, field in model.model_fields.items():
         name = prefix + field_name.upper()
-        groups = [part for part in _parts(field.annotation) if _is_model(part)]
-        mapping = any(
+        nested_models = [part for part in _parts(field.annotation) if _is_model(part)]
+        is_mapping = any(
             getattr(part, "__origin__", part) in (dict, Mapping)
             for part in _parts(field.annotation)
         )
-        yield name, not mapping
-        for group in groups:
-            yield from _variables(group, name + NESTED_DELIMITER)
+        yield name, not is_mapping
+        for nested_model in nested_models:
+            yield from _variables(nested_model, name + NESTED_DELIMITER)
 
 
 def _parts(annotation: Any) -> list[Any]:

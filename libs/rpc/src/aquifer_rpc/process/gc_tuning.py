@@ -16,9 +16,9 @@ _BURST_OBJECTS: Final = 200_000
 
 @contextmanager
 def loading() -> Iterator[None]:
-    """Pauses collection during a program's imports, which leave next to no garbage.
+    """Pauses garbage collection during a program's imports, and freezes the loaded objects afterwards.
 
-    It would take a third of their time.
+    Imports leave next to no garbage, and collection would take a third of their time.
     """
     was_enabled = gc.isenabled()
     gc.disable()
@@ -49,22 +49,25 @@ def collect_less_often() -> None:
 
 @contextmanager
 def collecting_at_intervals(interval_s: float = 1.0) -> Iterator[None]:
-    """Allows one collection per interval, unless objects pile up. Enter it on the event loop.
+    """Limits garbage collection to once per interval, unless `_BURST_OBJECTS` objects pile up.
 
-    For processes whose requests have thousands of objects and large buffers. With the default
-    thresholds, scanning those in flight took a quarter of a busy broker's CPU time. A higher
-    threshold alone would let cycles keep their buffers for any length of time.
+    Enter this context on the event loop. After each collection the threshold is raised, and a timer
+    restores it.
+
+    This suits processes whose requests have thousands of objects and large buffers. With the
+    default thresholds, scanning the requests in flight took a quarter of a busy broker's CPU time.
+    A higher threshold alone would let reference cycles keep their buffers for any length of time.
     """
-    loop, usual = asyncio.get_running_loop(), gc.get_threshold()
+    loop, usual_thresholds = asyncio.get_running_loop(), gc.get_threshold()
     timer: asyncio.TimerHandle
 
     def pause(phase: str, _info: dict[str, int]) -> None:
         if phase == "stop":
-            gc.set_threshold(_BURST_OBJECTS, *usual[1:])
+            gc.set_threshold(_BURST_OBJECTS, *usual_thresholds[1:])
 
     def allow() -> None:
         nonlocal timer
-        gc.set_threshold(*usual)
+        gc.set_threshold(*usual_thresholds)
         timer = loop.call_later(interval_s, allow)
 
     timer = loop.call_later(interval_s, allow)
@@ -74,4 +77,4 @@ def collecting_at_intervals(interval_s: float = 1.0) -> Iterator[None]:
     finally:
         timer.cancel()
         gc.callbacks.remove(pause)
-        gc.set_threshold(*usual)
+        gc.set_threshold(*usual_thresholds)

@@ -20,6 +20,14 @@ _METERS: Final[weakref.WeakSet[LoadMeter]] = weakref.WeakSet()
 
 
 class _Sample(NamedTuple):
+    """One sleep of `_SAMPLE_S` on the event loop.
+
+    Attributes:
+        seconds: How long the sleep really took.
+        cpu_s: The CPU time that the loop's thread used meanwhile.
+        has_backlog: Whether requests were waiting to start at its end.
+    """
+
     seconds: float
     cpu_s: float
     has_backlog: bool
@@ -30,12 +38,12 @@ class _Sample(NamedTuple):
 
 
 class LoadMeter:
-    """Samples the loop while the context is open, and exports the result.
+    """Samples the event loop while the context is open, and exports the result as gauges.
 
     Attributes:
         busy: The share of the last 15 s in which the loop had work. That is its thread's share of a
-            core or, if higher, the share in which timers were late or requests waited to start. So
-            a process that gets only half a core counts as busy when it uses that up.
+            core or, if higher, the share of time in which timers were late or requests waited to
+            start. So a process that gets only half a core counts as busy when it uses that half up.
         delay_s: The 90th percentile of the timers' delay.
     """
 
@@ -54,23 +62,26 @@ class LoadMeter:
         await asyncio.wait([self._task])
 
     async def _sample(self) -> None:
+        """Takes samples forever, and updates `busy` and `delay_s` from those of the last `WINDOW_S`."""
         samples, span_s = deque[_Sample](), 0.0
         while True:
             began_s, cpu_s = time.perf_counter(), time.thread_time()
             await asyncio.sleep(_SAMPLE_S)
             seconds = time.perf_counter() - began_s
-            # One long pause, such as that of a suspended machine, is not a window of load.
+            # One long pause, such as that of a suspended machine, must not fill the whole window.
             seconds = min(seconds, WINDOW_S / 3)
             samples.append(_Sample(seconds, time.thread_time() - cpu_s, has_backlog()))
             span_s += samples[-1].seconds
             while span_s - samples[0].seconds >= WINDOW_S:
                 span_s -= samples.popleft().seconds
-            used_s = sum(each.cpu_s for each in samples)
-            late_s = sum(
-                each.seconds for each in samples if each.delay_s > _LATE_S or each.has_backlog
+            cpu_used_s = sum(sample.cpu_s for sample in samples)
+            overloaded_s = sum(
+                sample.seconds
+                for sample in samples
+                if sample.delay_s > _LATE_S or sample.has_backlog
             )
-            self.busy = round(min(1.0, max(used_s, late_s) / max(span_s, WINDOW_S)), 2)
-            self.delay_s = sorted(each.delay_s for each in samples)[len(samples) * 9 // 10]
+            self.busy = round(min(1.0, max(cpu_used_s, overloaded_s) / max(span_s, WINDOW_S)), 2)
+            self.delay_s = sorted(sample.delay_s for sample in samples)[len(samples) * 9 // 10]
 
 
 def _observe_busy(_options: CallbackOptions) -> Iterator[Observation]:

@@ -32,6 +32,7 @@ from aquifer_rpc.telemetry.setup import telemetry
 logger = structlog.get_logger(__name__)
 
 EXIT_CONFIGURATION: Final = 2
+_EXIT_INTERRUPTED: Final = 130
 _STOP_MARGIN_S: Final = 5.0
 
 
@@ -47,17 +48,20 @@ def run_service[S: ServiceSettings](
 ) -> NoReturn:
     """Runs a service until it ends, and exits the process.
 
-    `--version` and `--help` print and exit. Exit code 0 after a clean shutdown, 2 with one line for
-    an invalid setting, 1 with one log line for an unusable dependency, and 1 with a logged
-    traceback for anything else.
+    `--version` and `--help` only print and exit. Otherwise, the exit code is:
+
+    - 0 after a clean shutdown;
+    - 2 for an invalid setting, which is reported in one line;
+    - 1 for an unusable dependency, with one log line;
+    - 1 for any other error, with a logged traceback.
 
     Args:
-        name: distribution name, for example `aquifer-storage`; also `service.name`.
-        prefix: of its variables, for example `AQUIFER_STORAGE_`.
-        serve: the composition root.
-        argv: arguments; None takes the process's.
-        workers: reads the worker count from the settings; None for a single-process service.
-        listens: false for a task that takes the service's settings, but opens no port.
+        name: The distribution's name, for example `aquifer-storage`. It is also `service.name`.
+        prefix: The prefix of the service's variables, for example `AQUIFER_STORAGE_`.
+        serve: Builds the service from its settings, and runs it.
+        argv: The command-line arguments. None means those of the process.
+        workers: Reads the number of workers from the settings. None means a single process.
+        listens: False for a task that takes the service's settings, but opens no port.
     """
     arguments = sys.argv[1:] if argv is None else argv
     if arguments:
@@ -73,14 +77,17 @@ def run_service[S: ServiceSettings](
         raise_open_files_limit()
         for problem in suspicious_secrets(settings):
             logger.warning("suspicious_secret", problem=problem)
-        count = 1 if workers is None else workers(settings)
-        with _process(settings, count) as (own, heartbeat), telemetry(own.telemetry, name):
-            _run(serve(own), heartbeat)
+        worker_count = 1 if workers is None else workers(settings)
+        with (
+            _process(settings, worker_count) as (process_settings, heartbeat),
+            telemetry(process_settings.telemetry, name),
+        ):
+            _run(serve(process_settings), heartbeat)
     except InvalidConfigurationError as error:
         print(f"{name}: {one_line(error.message)}", file=sys.stderr)  # noqa: T201 - before logging is set up
         sys.exit(EXIT_CONFIGURATION)
     except KeyboardInterrupt:
-        sys.exit(130)
+        sys.exit(_EXIT_INTERRUPTED)
     except (PreconditionError, RemoteStorageUnavailableError) as error:
         logger.critical("service_failed", error=error.message, reason=error.reason.name)
         sys.exit(1)
@@ -97,6 +104,11 @@ def own_stop_s(settings: ServiceSettings) -> float:
 
 
 def _program_settings[S: ServiceSettings](settings_type: type[S], prefix: str) -> S:
+    """Loads the settings, and makes the service listen on its well-known address if possible.
+
+    That address is used only if the service has one, no listen address is configured, and the port
+    is free.
+    """
     settings = load_settings(settings_type, prefix)
     address = settings_type.well_known_address
     if address is None or is_in_environment(settings_type, prefix, "grpc", "listen"):
@@ -104,7 +116,7 @@ def _program_settings[S: ServiceSettings](settings_type: type[S], prefix: str) -
     host, _, port = address.rpartition(":")
     try:
         socket.create_server((host, int(port))).close()
-    except OSError:  # a second copy on this host
+    except OSError:  # Another instance on this host has the port.
         return settings
     grpc = settings.grpc.model_copy(update={"listen": address})
     return settings.model_copy(update={"grpc": grpc})
@@ -112,20 +124,26 @@ def _program_settings[S: ServiceSettings](settings_type: type[S], prefix: str) -
 
 @contextmanager
 def _process[S: ServiceSettings](settings: S, workers: int) -> Iterator[tuple[S, Heartbeat | None]]:
-    """Returns this process's settings, forking workers if configured. The parent exits here."""
+    """Forks the workers if there are several, and yields this process's settings and heartbeat.
+
+    Only the workers enter the block. The parent supervises them and then exits here. With one
+    worker, nothing is forked and the heartbeat is None.
+    """
     if workers == 1:
         yield settings, None
         return
     stop_s = own_stop_s(settings) + _STOP_MARGIN_S
     with shared_address(settings.grpc.listen) as listen:
-        outcome = WorkerProcesses(workers, stop_s=stop_s).run()
-        if isinstance(outcome, int):
-            sys.exit(outcome)
+        heartbeat_or_exit_code = WorkerProcesses(workers, stop_s=stop_s).run()
+        if isinstance(heartbeat_or_exit_code, int):
+            sys.exit(heartbeat_or_exit_code)
         grpc = settings.grpc.model_copy(update={"listen": listen, "reuse_port": True})
-        yield settings.model_copy(update={"grpc": grpc}), outcome
+        yield settings.model_copy(update={"grpc": grpc}), heartbeat_or_exit_code
 
 
 def _run(main: Awaitable[None], heartbeat: Heartbeat | None) -> None:
+    """Runs `main` on a new event loop. In a worker, it also sends heartbeats to the parent."""
+
     async def run() -> None:
         log_unhandled(asyncio.get_running_loop())
         async with AsyncExitStack() as stack:
@@ -152,10 +170,11 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 def _answer(name: str, prefix: str, arguments: list[str]) -> int:
+    """Prints the version or the usage for command-line arguments, and returns the exit code."""
     if arguments == ["--version"]:
         print(f"{name} {__version__}")  # noqa: T201 - command output
         return 0
     help_text = f"usage: {name} [--help | --version]\n\nSettings come from variables {prefix}*."
-    asked = arguments in (["--help"], ["-h"])
-    print(help_text, file=sys.stdout if asked else sys.stderr)
-    return 0 if asked else EXIT_CONFIGURATION
+    asked_for_help = arguments in (["--help"], ["-h"])
+    print(help_text, file=sys.stdout if asked_for_help else sys.stderr)
+    return 0 if asked_for_help else EXIT_CONFIGURATION

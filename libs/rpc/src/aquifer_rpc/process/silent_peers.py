@@ -21,8 +21,9 @@ def end_when_silent(
 ) -> None:
     """Makes the kernel probe a socket's peer, and end the connection after four silent intervals.
 
-    Linux applies its limit for unacknowledged data also to a live peer that does not read.
-    `may_stall` lifts that limit, and the caller must then bound its own sending.
+    The same time also limits how long sent data may stay unacknowledged. Linux applies that limit
+    even to a live peer that only does not read. `may_stall` lifts the limit, and the caller must
+    then bound its own sending.
     """
     limit_ms = 0 if may_stall else (1 + PROBES) * interval_s * 1000
     for level, name, value in (

@@ -13,20 +13,20 @@ _Address = tuple[socket.AddressFamily, tuple[Any, ...]]
 
 
 async def listening_sockets(host: str, port: int, *, backlog: int = 128) -> list[socket.socket]:
-    """Non-blocking sockets on every address of the host, all with one port. The caller closes them.
+    """Returns non-blocking sockets that listen on one port at every address of the host.
 
-    An empty host is every interface, over IPv4 and IPv6. Each family has its own socket, so an IPv4 client
-    keeps its plain address. An address that this machine lacks, such as `::1` without IPv6, is skipped if
-    the host has others. Port 0 takes a free one.
+    The caller closes them. An empty host means every interface, over IPv4 and IPv6. Each family has
+    its own socket, so an IPv4 client keeps its plain address. An address that this machine lacks,
+    such as `::1` without IPv6, is skipped if the host has others. Port 0 takes a free port.
 
     Raises:
-        OSError: the host does not resolve, or an address cannot be listened on.
+        OSError: The host does not resolve, or an address cannot be listened on.
     """
     found = await asyncio.get_running_loop().getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
     addresses: list[_Address] = list(dict.fromkeys((record[0], record[4]) for record in found))
-    # The port that was free on the first address may be taken on another.
+    # With port 0, the port chosen for the first address may be taken on another, so try again.
     for _ in range(0 if port else _FREE_PORT_ATTEMPTS - 1):
         try:
             return _bind(addresses, port, backlog)
@@ -37,6 +37,11 @@ async def listening_sockets(host: str, port: int, *, backlog: int = 128) -> list
 
 
 def _bind(addresses: list[_Address], port: int, backlog: int) -> list[socket.socket]:
+    """Opens a listening socket on each address, and closes them all again if one fails.
+
+    With port 0, the first socket's port is used for the others. An address that this machine lacks
+    is skipped, unless no other address is left.
+    """
     sockets: list[socket.socket] = []
     with ExitStack() as undo:
         for family, address in addresses:

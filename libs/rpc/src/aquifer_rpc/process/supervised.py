@@ -54,10 +54,11 @@ class SupervisedLoop:
         """Configures the loop without starting it.
 
         Args:
-            name: for logs and the metric.
-            body: one run; its result is ignored.
-            interval_s: pause between successful runs.
-            run_deadline_s: a run that takes longer is cancelled and counts as failed; None: no limit.
+            name: The loop's name in logs and metrics.
+            body: Performs one run. Its result is ignored.
+            interval_s: The pause after a successful run.
+            run_deadline_s: A run that takes longer is cancelled and counts as failed. None means no
+                limit.
         """
         self.name = name
         self.failures_in_a_row = 0
@@ -108,7 +109,11 @@ class SupervisedLoop:
                     timer.cancel()
 
     async def _run_once(self) -> float:
-        """Runs the body and returns the delay before the next run."""
+        """Runs the body once, and returns the delay before the next run.
+
+        A `CancelledError` from the body counts as a failure, unless the loop's own task is being
+        cancelled.
+        """
         deadline = asyncio.timeout(self._run_deadline_s)
         try:
             async with deadline:
@@ -120,19 +125,20 @@ class SupervisedLoop:
             return self._failed(error)
         except Exception as error:
             overdue = deadline.expired() and isinstance(error, TimeoutError)
-            return self._failed(self._overdue(error) if overdue else error)
+            return self._failed(self._deadline_error(error) if overdue else error)
         self._last_success_s = time.monotonic()
         if self.failures_in_a_row:
             logger.info("loop_recovered", loop=self.name, failures=self.failures_in_a_row)
         self.failures_in_a_row = 0
         return self._interval_s
 
-    def _overdue(self, error: Exception) -> DeadlineExceededError:
+    def _deadline_error(self, error: Exception) -> DeadlineExceededError:
         # The cause holds the cancelled run's traceback.
         where = innermost_frame(error.__cause__ or error)
         return DeadlineExceededError(f"a run took over {self._run_deadline_s:g} s while in {where}")
 
     def _failed(self, error: BaseException) -> float:
+        """Counts and logs a failed run, and returns the backoff before the next one."""
         self.failures_in_a_row += 1
         pause_s = self._backoff.delay_s(self.failures_in_a_row)
         _FAILURES.add(1, {semconv.LOOP.key: self.name})

@@ -1,4 +1,4 @@
-"""Audits the changes that RPCs make, also on a server without identities."""
+"""Writes the changes that RPCs make to the audit log, even on a server that authenticates nobody."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -16,14 +16,18 @@ type _Unary = Callable[
 
 
 def auditing_changes(method: str, behavior: _Unary) -> _Unary:
-    """Wraps an RPC of `CHANGES`, and returns any other as it is."""
+    """Returns the RPC's handler, wrapped so that its changes are audited if it is in `CHANGES`.
+
+    A call's `access` is None on a server without authorization, and its changes are then logged as
+    anonymous. Otherwise they are attached to `access`, which writes the call's audit event.
+    """
     if method not in CHANGES:
         return behavior
 
     def call(
         request: Any, context: grpc.aio.ServicerContext[Any, Any], access: CallAccess | None
     ) -> Awaitable[Any]:
-        # A broker that passes on a client's request knows the principal, so the change is in its log.
+        # A broker that relays a client's request knows the principal, and audits the change itself.
         may_relay = access is None or access.is_broker
         if may_relay and AUDITED_KEY in text_metadata(context.invocation_metadata()):
             return behavior(request, context, access)
@@ -33,8 +37,14 @@ def auditing_changes(method: str, behavior: _Unary) -> _Unary:
             if access is not None:
                 access.changes = changes
                 return
-            for some in per_event(changes):
-                audit(principal="anonymous", action=method, allowed=True, peer=peer, changes=some)
+            for event_changes in per_event(changes):
+                audit(
+                    principal="anonymous",
+                    action=method,
+                    allowed=True,
+                    peer=peer,
+                    changes=event_changes,
+                )
 
         return with_changes(method, request, behavior(request, context, access), report)
 

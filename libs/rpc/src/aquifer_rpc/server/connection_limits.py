@@ -9,9 +9,10 @@ from aquifer_rpc.settings import GrpcServerSettings
 def connection_options(settings: GrpcServerSettings) -> list[tuple[str, int]]:
     """Returns the server options that limit connections.
 
-    These count from accept, and leave half of the descriptors for other work.
+    A connection counts from the moment that it is accepted. The limit leaves half of the file
+    descriptors for other work.
     """
-    # gRPC counts each address by itself.
+    # gRPC applies the limit to each listen address separately.
     addresses = 2 if settings.plaintext_listen else 1
     connections = min(settings.max_connections, open_files_limit() // 2 // addresses)
     return [

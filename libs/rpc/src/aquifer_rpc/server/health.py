@@ -1,4 +1,9 @@
-"""Probes dependencies continuously and reports readiness through the health service."""
+"""Probes a server's dependencies continuously, and reports its readiness through the health service.
+
+A *probe* calls one dependency to see whether it works. A *stall* is a function that says whether a
+dependency is leaving the server's own requests unanswered. The latest state of each is a health
+entry named `dependency:NAME`, and a `Trouble` says what is wrong with it.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -27,6 +32,8 @@ _UP: Final = metrics.get_meter("aquifer_rpc").create_gauge(**semconv.PROBE_UP.ar
 
 
 class _Servicer(health.aio.HealthServicer):
+    """The gRPC health service, extended by the entries of dependencies and by trailers."""
+
     def __init__(
         self,
         before_check: Callable[[], Awaitable[None]],
@@ -43,7 +50,9 @@ class _Servicer(health.aio.HealthServicer):
     async def Check(  # noqa: N802
         self, request: health_pb2.HealthCheckRequest, context: Any
     ) -> health_pb2.HealthCheckResponse:
-        # Not among the base class's entries, which all turn NOT_SERVING when the server drains.
+        """Returns the status of a dependency's entry, of a gRPC service, or of the whole server."""
+        # Dependencies are kept apart from the base class's entries, because those all turn
+        # NOT_SERVING when the server drains.
         if stall := self._stalls.get(request.service):
             return health_pb2.HealthCheckResponse(status=STATUSES[_verdict(stall).trouble])
         if request.service in self._troubles:
@@ -53,6 +62,7 @@ class _Servicer(health.aio.HealthServicer):
         return await super().Check(request, context)
 
     def _trailers(self) -> tuple[tuple[str, str | bytes], ...]:
+        """Returns the trailers for the request id, the zone and the unusable dependencies, where not empty."""
         unusable = ", ".join(
             entry.removeprefix(ENTRY_PREFIX) for entry, trouble in self._troubles.items() if trouble
         )
@@ -65,11 +75,11 @@ class _Servicer(health.aio.HealthServicer):
 
 
 class Readiness:
-    """The health status: SERVING while every probe succeeds; NOT_SERVING at first, after a failure,
-    and permanently once drained.
+    """Maintains the server's health status, which is SERVING while every probe succeeds.
 
-    The overall status (empty name) and that of every service move together: a service that lacks
-    one dependency is not ready for any of its RPCs. Only the overall status also needs
+    The status is NOT_SERVING at first, after a failed probe, and permanently once the server
+    drains. All gRPC services have the same status, because a server that lacks one dependency is
+    not ready for any of its RPCs. The overall status (the empty name) also needs
     `is_process_ready`. Stalls are reported like probes, but leave the status as it is, since other
     RPCs still work.
     """
@@ -138,6 +148,7 @@ class Readiness:
         return verdict.trouble is None
 
     def _publish(self, name: str, verdict: Verdict) -> None:
+        """Records a dependency's state in its gauge and health entry, and logs it if it has changed."""
         trouble, error = verdict
         _UP.set(int(trouble is None), {semconv.PROBE.key: name})
         entry = ENTRY_PREFIX + name

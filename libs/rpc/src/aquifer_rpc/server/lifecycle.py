@@ -68,28 +68,28 @@ class GrpcServer:
         is_process_ready: Callable[[], bool] = lambda: True,
         max_waiting_calls: int | None = None,
     ) -> None:
-        """Configures the server without binding.
+        """Configures the server without binding its port.
 
         Args:
-            name: process name for the log.
-            zone: the availability zone, which health checks tell callers.
-            probes: dependency name -> raises when the dependency is not usable; without any the
-                server is ready at once.
-            stalls: by name, what no probe would notice. They are reported, and the server stays
-                ready.
-            endless_methods: full names
-                ("/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition") of watch streams;
-                only these run without a deadline.
-            decoders: custom request decoders, by full method name.
-            guard: surrounds every authorized RPC, except those of health and reflection.
-            before_draining: runs first when the server stops, while RPCs are still served.
-            is_process_ready: whether the rest of the process is ready. It decides only the overall
-                health status, not that of the services. Every health check calls it.
-            max_waiting_calls: a burst of so many calls waits to be accepted. By default gRPC
-                cancels calls of any method once a thousand wait.
+            name: The process's name for the log.
+            zone: The availability zone, which health checks tell callers.
+            probes: By dependency name, a function that raises if the dependency is not usable.
+                Without probes, the server is ready at once.
+            stalls: By name, functions that report a problem which no probe would notice. Health
+                checks show the problem, but the server stays ready.
+            endless_methods: The full names of watch streams, such as
+                "/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition". Only these run
+                without a deadline.
+            decoders: Custom request decoders, by full method name.
+            guard: Surrounds every authorized RPC, except those of health and reflection.
+            before_draining: Runs first when the server stops, while RPCs are still served.
+            is_process_ready: Returns whether the rest of the process is ready. It decides only the
+                overall health status, not that of the services. Every health check calls it.
+            max_waiting_calls: The largest burst of calls that may wait to be accepted. By default,
+                gRPC cancels calls of any method once a thousand are waiting.
 
         Raises:
-            InvalidConfigurationError: a security setting cannot take effect, or a port would be
+            InvalidConfigurationError: A security setting cannot take effect, or a port would be
                 exposed.
         """
         check_protection(settings)
@@ -148,8 +148,9 @@ class GrpcServer:
         return self._methods.refusal(method)
 
     async def __aenter__(self) -> Self:
+        """Binds the port, probes the dependencies once, and starts serving and the background loops."""
         names = tuple(self._methods.service_names)
-        self._add_own(names)
+        self._add_built_in_services(names)
         server = grpc.aio.server(
             handlers=(self._methods,),
             options=[*_options(self._settings), *_waiting_calls(self._max_waiting_calls)],
@@ -158,7 +159,8 @@ class GrpcServer:
         self.port = self._bind(server)
         await self._readiness.begin(names)
         await self._readiness.probe()
-        # Before the server starts, which a failure here would leave running.
+        # The HTTP readiness port opens first, because a failure after the start would leave the
+        # gRPC server running.
         await self._stack.enter_async_context(reporting_readiness(self._readiness.is_serving))
         await server.start()
         self._server = server
@@ -170,7 +172,7 @@ class GrpcServer:
             )
         )
         await self._watch_tls_files()
-        await self._watch_identities()
+        await self._reload_identities_periodically()
         logger.info("server_started", server=self._name, port=self.port)
         return self
 
@@ -178,10 +180,12 @@ class GrpcServer:
         await self.stop()
 
     async def stop(self, grace_s: float | None = None) -> None:
-        """Drains and stops; idempotent.
+        """Drains and stops the server. A repeated call does nothing.
 
-        Health turns NOT_SERVING, watches end, new RPCs are refused, running ones may finish within
-        the grace period, and the rest are cancelled.
+        The health status turns NOT_SERVING, watches end, and new RPCs are refused. Running RPCs may
+        finish within the grace period, and are then cancelled. If `grace_s` is None, the server
+        first keeps serving for the configured `drain_delay_s`, and then uses the configured grace
+        period.
         """
         server, self._server = self._server, None
         if server is None:
@@ -218,17 +222,18 @@ class GrpcServer:
         if self._fatal is not None:
             raise self._fatal
 
-    def _add_own(self, names: tuple[str, ...]) -> None:
+    def _add_built_in_services(self, names: tuple[str, ...]) -> None:
         """Adds the health service, and reflection for the named services."""
-        added = cast(grpc.aio.Server, self._methods)
-        health_pb2_grpc.add_HealthServicer_to_server(self._readiness.servicer, added)
+        registry = cast(grpc.aio.Server, self._methods)
+        health_pb2_grpc.add_HealthServicer_to_server(self._readiness.servicer, registry)
         if self._settings.reflection:
-            known = (*names, health.SERVICE_NAME, reflection.SERVICE_NAME)
+            reflected_names = (*names, health.SERVICE_NAME, reflection.SERVICE_NAME)
             reflection_pb2_grpc.add_ServerReflectionServicer_to_server(  # type: ignore[no-untyped-call]
-                reflection.aio.ReflectionServicer(known), added
+                reflection.aio.ReflectionServicer(reflected_names), registry
             )
 
     def _bind(self, server: grpc.aio.Server) -> int:
+        """Binds the main address and the plaintext one, if any, and returns the main address's port."""
         settings = self._settings
         credentials = None
         if settings.tls is not None:
@@ -238,7 +243,10 @@ class GrpcServer:
             _add_port(server, settings.plaintext_listen, None, "grpc.plaintext_listen")
         return _add_port(server, settings.listen, credentials, "grpc.listen")
 
-    async def _watch_identities(self) -> None:
+    async def _reload_identities_periodically(self) -> None:
+        """Starts reloading the callers' identities and reporting suppressed audit events, if
+        callers are authorized.
+        """
         if self._authorizer is not None:
             await self._stack.enter_async_context(reporting_suppressed(self._name))
             interval_s = self._authorizer.settings.reload_interval_s
@@ -252,6 +260,7 @@ class GrpcServer:
             await self._stack.enter_async_context(loop)
 
     async def _watch_tls_files(self) -> None:
+        """Starts a loop that checks the TLS files for changes, if the server uses TLS."""
         tls, files = self._settings.tls, self._tls_files
         if tls is None or files is None:
             return
@@ -273,6 +282,7 @@ def _authorizer(settings: GrpcServerSettings) -> Authorizer | None:
 def _add_port(
     server: grpc.aio.Server, listen: str, credentials: grpc.ServerCredentials | None, key: str
 ) -> int:
+    """Binds an address and returns its port. `key` names the setting in the error if that fails."""
     try:
         if credentials is None:
             return server.add_insecure_port(listen)
@@ -284,9 +294,9 @@ def _add_port(
 
 
 async def _until_signal(ended: asyncio.Event) -> None:
-    """Waits for an event, which SIGTERM and SIGINT set.
+    """Waits until `ended` is set, by SIGTERM, by SIGINT or by other code.
 
-    It restores the handlers, so that a second signal has its usual effect.
+    The signal handlers are removed afterwards, so that a second signal has its usual effect.
     """
     loop = asyncio.get_running_loop()
 
