@@ -12,7 +12,7 @@ _LEFTOVERS: Final = metrics.get_meter("aquifer_storage").create_counter(
 
 
 def recorded(sweep: Callable[[], Awaitable[int]], store: str) -> Callable[[], Awaitable[int]]:
-    """Return a sweep that counts the objects which it deletes."""
+    """Wraps a sweep so that the number of objects that it deletes is added to a metric."""
 
     async def counted() -> int:
         swept = await sweep()

@@ -17,9 +17,11 @@ class WorkerThreads:
         self._pool = ThreadPoolExecutor(count, thread_name_prefix=name)
 
     async def run[**P, T](self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run a call in a thread and return what it returns.
+        """Runs a blocking call in a thread and returns its result.
 
-        Cancellation stops a request that the call is sending, and waits for the call, so that its resources stay valid.
+        If the task is cancelled while the call runs, any request that the call is sending is
+        interrupted. The task then waits for the call to end, so that the resources which the call
+        uses stay valid.
         """
         context, interruption = contextvars.copy_context(), Interruption()
         context.run(CURRENT.set, interruption)
@@ -28,9 +30,10 @@ class WorkerThreads:
         try:
             return await shielded(future)
         except asyncio.CancelledError:
-            # No caller is left to receive the error.
+            # No caller is left to receive the call's error, so keep asyncio from logging it.
             future.add_done_callback(lambda done: done.cancelled() or done.exception())
-            if not work.cancel():
+            has_started = not work.cancel()
+            if has_started:
                 interruption.trigger()
                 await asyncio.wait([future])
             raise

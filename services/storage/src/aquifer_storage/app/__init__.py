@@ -1,4 +1,9 @@
-"""Assembles the service from its concrete adapters."""
+"""Assembles the storage service from its concrete adapters.
+
+Two guards keep the service from changing a store by mistake. The *store identity* checks that the
+store is the one that the metadata service describes. The *safeguards* check that this process has
+the protections, such as encryption, that the store's other writers have recorded.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -147,17 +152,26 @@ async def running_server(
             objects, limits, deleter, SystemClock(), max_requests=max_deletions
         )
         cluster = ClusterIdentity(zone=settings.zone)
-        source = await metadata_channel(settings, stack, cluster)
-        metadata = None if source is None else GrpcMetadataView(source, deleting.gather_s)
+        metadata_service = await metadata_channel(settings, stack, cluster)
+        metadata = (
+            None
+            if metadata_service is None
+            else GrpcMetadataView(metadata_service, deleting.gather_s)
+        )
         clusters = StoredClusters(objects, settings.key_prefix)
-        records, keys = OwnerRecords(objects, settings.key_prefix), ObjectKeys(settings.key_prefix)
+        owner_records, keys = (
+            OwnerRecords(objects, settings.key_prefix),
+            ObjectKeys(settings.key_prefix),
+        )
         identity = (
             None
             if metadata is None
-            else _store_identity(settings, objects, metadata, records, clusters)
+            else _store_identity(settings, objects, metadata, owner_records, clusters)
         )
         owner = identity.owner if identity else None
-        safeguards = None if settings.read_only else _safeguards(settings, objects, source, ring)
+        safeguards = (
+            None if settings.read_only else _safeguards(settings, objects, metadata_service, ring)
+        )
         guards = {"store identity": identity, "safeguards": safeguards}
         probes |= {name: guard.probe for name, guard in guards.items() if guard}
         purge = TrashPurge(deleting, backend, keys, SystemClock())
@@ -194,9 +208,12 @@ async def running_server(
             },
             decoders={_COPY: decode_copy_message, PUT_WAL_FILE: decode_put_message},
             guard=IdentityGuard(
-                "storage service", cluster, partial(_learn_cluster, source, identity), clusters.has
+                "storage service",
+                cluster,
+                partial(_learn_cluster, metadata_service, identity),
+                clusters.has,
             )
-            if source and identity
+            if metadata_service and identity
             else None,
         )
         server.add(
@@ -254,7 +271,7 @@ async def running_server(
             add_ClusterManifestServiceServicer_to_server,
             ClusterManifestServicer(
                 manifests,
-                Takeover(records, SystemClock(), owner=owner, read_only=settings.read_only),
+                Takeover(owner_records, SystemClock(), owner=owner, read_only=settings.read_only),
                 mirrors,
                 kept_starts,
             ),
@@ -276,37 +293,42 @@ async def running_server(
         storage.key_sources += (wal.key_references, mirrors.key_references)
         server.add(add_WalStorageServiceServicer_to_server, WalStorageServicer(wal, mirrors))
         server.add(add_JournalMirrorServiceServicer_to_server, JournalMirrorServicer(mirrors, wal))
-        work = TrashWork(
+        trash_work = TrashWork(
             storage,
             TrashEntries(objects, keys),
             purge,
             TrashRestore(objects, keys, deleter, SystemClock()),
             kept_starts.save,
         )
-        await _serve_trash(settings, stack, server, work, source)
+        await _serve_trash(settings, stack, server, trash_work, metadata_service)
         if not settings.read_only:
-            require = storage.require_identity
+            require_identity = storage.require_identity
             for loop in (
                 *(
                     AwaitedManifestWriter(
-                        source,
+                        metadata_service,
                         manifests,
                         mirrors,
-                        require,
+                        require_identity,
                         partial(server.has_failed, OBJECT_STORE),
                     ).loops
-                    if source
+                    if metadata_service
                     else ()
                 ),
-                trash_purging(purge, require),
+                trash_purging(purge, require_identity),
                 kept_start_copying(kept_starts),
-                upload_sweeping(settings, backend, require),
-                leftover_sweeping(settings, backend, limits, require, metadata, purge=purge),
+                upload_sweeping(settings, backend, require_identity),
+                leftover_sweeping(
+                    settings, backend, limits, require_identity, metadata, purge=purge
+                ),
             ):
                 await stack.enter_async_context(loop)
-        # One that only reads serves another cluster than that of its metadata service.
+        # A read-only service serves another cluster than that of its metadata service, so it does
+        # not report to that service.
         yield await stack.enter_async_context(
-            serving(server, "storage", None if settings.read_only else source, cluster.peers)
+            serving(
+                server, "storage", None if settings.read_only else metadata_service, cluster.peers
+            )
         )
 
 
@@ -317,6 +339,7 @@ def _store_identity(
     records: OwnerRecords,
     clusters: StoredClusters,
 ) -> StoreIdentity:
+    """Builds the store's identity check, which also tracks the cluster's owner unless read-only."""
     owner = None
     if not settings.read_only:
         interval_s = settings.metadata.interval_s
@@ -340,7 +363,11 @@ async def _guard_store(
     storage: RemoteStorage,
     metadata: MetadataView | None,
 ) -> None:
-    """Refuses a store that this process may not change, and keeps checking."""
+    """Fails the start if this process may not change the store, and starts the periodic rechecks.
+
+    With a metadata service, it also starts the loop that finishes stalled deletions. The loops run
+    until `stack` is closed.
+    """
     identity, safeguards = storage.identity, storage.safeguards
     if identity is not None and identity.owner is not None:
         stack.push_async_callback(identity.owner.close)
@@ -357,11 +384,15 @@ async def _serve_trash(
     stack: AsyncExitStack,
     server: GrpcServer,
     work: TrashWork,
-    source: Channel | None,
+    metadata_service: Channel | None,
 ) -> None:
+    """Adds the trash RPCs to the server, and starts the loop that carries out trash requests.
+
+    The loop needs a channel to the metadata service, and does not run in a read-only service.
+    """
     wake = None
-    if source is not None and not settings.read_only:
-        requests = TrashRequests(source, work.carry_out, settings.metadata.interval_s)
+    if metadata_service is not None and not settings.read_only:
+        requests = TrashRequests(metadata_service, work.carry_out, settings.metadata.interval_s)
         stack.push_async_callback(requests.close)
         wake = (await stack.enter_async_context(requests.loop)).wake
     servicer = SegmentTrashServicer(work.storage, work.entries, wake)
@@ -374,7 +405,10 @@ def _secrets(settings: StorageSettings, ring: KeyRing | None) -> SecretServicer:
 
 
 async def _key_ring_probe(ring: KeyRing | None) -> dict[str, Callable[[], Awaitable[None]]]:
-    """Checks the ring once, so that an unusable one fails the start."""
+    """Returns the key ring's health probe by name, or no probe if there is no ring.
+
+    It also checks the ring once, so that an unusable ring fails the start.
+    """
     if ring is None:
         return {}
     await ring.check()
@@ -382,9 +416,14 @@ async def _key_ring_probe(ring: KeyRing | None) -> dict[str, Callable[[], Awaita
 
 
 def object_store(settings: StorageSettings) -> Store:
-    """The configured object store."""
+    """Creates the client of the configured object store.
+
+    Raises:
+        InvalidConfigurationError: GCS or Azure has settings, but is not the selected backend.
+    """
     for backend, group in ((Backend.GCS, settings.gcs), (Backend.AZURE, settings.azure)):
-        if group != type(group)() and settings.backend is not backend:
+        differs_from_defaults = group != type(group)()
+        if differs_from_defaults and settings.backend is not backend:
             raise InvalidConfigurationError(
                 f"{PREFIX}{backend.name}__* is set, but the records would go to the backend {settings.backend};"
                 f" set {PREFIX}BACKEND={backend}, or remove those variables"
@@ -398,12 +437,16 @@ def object_store(settings: StorageSettings) -> Store:
     if settings.backend is Backend.FILESYSTEM:
         return FilesystemObjectStore(settings.filesystem.root)
     options = s3_options(settings.s3, settings.key_prefix)
-    # Even a read of a long key would write the marker.
+    # A read-only service must not mark the bucket as having split keys, which even the read of a
+    # long key would do.
     return S3ObjectStore(replace(options, marks_split_keys=not settings.read_only))
 
 
 def _bulk_store(settings: StorageSettings) -> Store:
-    """Another client of the configured store, with more connections and without hedging, for reading only."""
+    """Creates a second client of the configured store, for reading many manifests at once.
+
+    It has more connections, does not hedge (duplicate) slow requests, and is only for reading.
+    """
     connections = _request_settings(settings)[0] * _BULK_CONNECTIONS_FACTOR
     if settings.backend is Backend.S3:
         options = s3_options(settings.s3, settings.key_prefix)
@@ -418,7 +461,7 @@ def _bulk_store(settings: StorageSettings) -> Store:
 
 
 def _request_settings(settings: StorageSettings) -> tuple[int, float]:
-    """The store's `connections` and `hedge_ratio`. A directory has the defaults."""
+    """Returns the backend's `connections` and `hedge_ratio`; S3's defaults for the filesystem."""
     groups: dict[Backend, S3Settings | CloudSettings] = {
         Backend.S3: settings.s3,
         Backend.GCS: settings.gcs,
@@ -442,7 +485,11 @@ def _is_self_hosted(settings: StorageSettings) -> bool:
 
 
 def store_location(settings: StorageSettings) -> str:
-    """Where the store is. The endpoint is left out: replicas may reach one bucket by different addresses."""
+    """Returns the store's bucket or directory and its key prefix, as a URL.
+
+    The endpoint is left out, because instances of the service may reach one bucket by different
+    addresses.
+    """
     if settings.backend is Backend.FILESYSTEM:
         return f"file://{settings.filesystem.root.absolute()}/{settings.key_prefix}"
     if settings.backend is Backend.GCS:
@@ -457,7 +504,7 @@ def store_address(settings: StorageSettings) -> str:
     if settings.backend is Backend.FILESYSTEM:
         # The inode reveals another volume at the same path. Unlike the device number, it survives a restart.
         root = settings.filesystem.root
-        with suppress(OSError):  # the store's check reports that
+        with suppress(OSError):  # The store's health check reports an unusable directory.
             if not settings.read_only:
                 root.mkdir(parents=True, exist_ok=True)
             return str(root.stat().st_ino)
@@ -478,7 +525,7 @@ def store_address(settings: StorageSettings) -> str:
 async def metadata_channel(
     settings: StorageSettings, stack: AsyncExitStack, cluster: ClusterIdentity
 ) -> Channel | None:
-    """The metadata service, if one is configured."""
+    """Opens a channel to the metadata service until `stack` closes; None if none is configured."""
     if settings.metadata.endpoints in ("", ALONE):
         return None
     channel = connect(
@@ -490,20 +537,25 @@ async def metadata_channel(
     return await stack.enter_async_context(channel)
 
 
-async def _learn_cluster(source: Channel, store: StoreIdentity) -> None:
-    """Learns the cluster's identity, and compares a database that was just replaced with the store
-    before a caller is served.
+async def _learn_cluster(metadata_service: Channel, store_identity: StoreIdentity) -> None:
+    """Asks the metadata service for the cluster's identity, and checks the store against it.
+
+    A database that was just replaced is thus compared with the store before a caller is served.
     """
-    await refresh_identity(source)
-    if store.owner is not None:
-        await store.require_store()
-        await store.owner.refresh()
+    await refresh_identity(metadata_service)
+    if store_identity.owner is not None:
+        await store_identity.require_store()
+        await store_identity.owner.refresh()
 
 
 async def refuse_wrong_store(storage: RemoteStorage) -> None:
-    """Raises `InvalidConfigurationError` on a mismatch or a missing safeguard.
+    """Checks the safeguards and the store's identity once, at start-up.
 
-    An outage does not prevent the start: the loops retry.
+    An outage does not prevent the start, because the periodic checks retry.
+
+    Raises:
+        InvalidConfigurationError: The store does not match the metadata service, or this process
+            lacks a safeguard.
     """
     checks = [guard.refresh for guard in (storage.safeguards, storage.identity) if guard]
     with suppress(TimeoutError):
@@ -518,19 +570,22 @@ async def refuse_wrong_store(storage: RemoteStorage) -> None:
 def _safeguards(
     settings: StorageSettings, objects: ObjectStore, metadata: Channel | None, ring: KeyRing | None
 ) -> Safeguards:
-    has = {
+    """Builds the safeguards check from the protections that this process has."""
+    is_enabled = {
         Safeguard.SSE: settings.backend is Backend.S3 and settings.s3.sse != "none",
         Safeguard.METADATA: metadata is not None,
     }
-    return Safeguards(objects, settings.key_prefix, [name for name in has if has[name]], ring)
+    return Safeguards(
+        objects, settings.key_prefix, [name for name in is_enabled if is_enabled[name]], ring
+    )
 
 
 async def work_limits(settings: StorageSettings, stack: AsyncExitStack) -> WorkLimits:
-    """The work limits, reloaded from their file.
+    """Returns the work limits, and keeps reloading them from the limits file until `stack` closes.
 
     Raises:
-        InvalidConfigurationError: the file is invalid at start-up. Later errors are logged and the
-            limits kept.
+        InvalidConfigurationError: The file is invalid at start-up. A later error is logged, and the
+            previous limits stay.
     """
     limits = WorkLimits()
     if settings.limits_file is not None:

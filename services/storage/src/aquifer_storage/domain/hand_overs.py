@@ -16,6 +16,7 @@ from aquifer_storage.domain.object_key import INTERNAL_FOLDER
 from aquifer_storage.domain.ports import ObjectStore
 
 _NAME: Final = re.compile(r"([\w-]{1,128})/(\d{20})-[0-9a-f]{32}\.json\.gz", re.ASCII)
+"""A hand-over's name. Group 1 is the cluster id, and group 2 the version."""
 _KEYS_PER_DELETE: Final = 100
 
 
@@ -43,16 +44,17 @@ class HandOvers:
         """Yields the key and the content of each of a cluster's hand-overs."""
         for name in await self._names():
             if name[1] == cluster_id:
-                # A cluster that runs beside a rehearsal may have deleted it.
+                # During the rehearsal of a rebuild, the running cluster may delete a listed object.
                 with suppress(RemoteResourceNotFoundError):
                     yield name.string, await self._objects.get(name.string)
 
     async def delete(self, cluster_id: str, until_version: int) -> None:
         """Deletes a cluster's hand-overs up to a version, inclusive."""
         keys = [
-            name.string
-            for name in await self._names()
-            if name[1] == cluster_id and int(name[2]) <= until_version
+            key_match.string
+            for key_match in await self._names()
+            # The groups are the cluster id and the version.
+            if key_match[1] == cluster_id and int(key_match[2]) <= until_version
         ]
         for start in range(0, len(keys), _KEYS_PER_DELETE):
             await self._require_identity()
@@ -63,6 +65,7 @@ class HandOvers:
         return sorted({name[1] for name in await self._names()})
 
     async def _names(self) -> list[re.Match[str]]:
+        """Lists the hand-overs as matches of `_NAME`, whose `string` is the whole key."""
         return [
             name
             async for info in self._objects.list_objects(self._prefix)

@@ -1,4 +1,8 @@
-"""The costly settings and the lifecycle rules of an S3 bucket."""
+"""Finds the surcharges and the lifecycle rules of an S3 bucket.
+
+A surcharge is a bucket setting that adds to the bill, such as versioning or replication. `head` is
+always the response headers of a newly written object.
+"""
 
 from collections.abc import Container, Mapping
 from typing import Final
@@ -17,8 +21,12 @@ _UNREADABLE_CLASSES: Final = frozenset({"GLACIER", "DEEP_ARCHIVE"})
 
 
 def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str], prefix: str) -> Surcharges:
-    """Reads the headers of a new object, which need no permission on the bucket, and then the bucket's rules."""
-    found: dict[Surcharge, str | None] = dict.fromkeys(_invisible(head))
+    """Returns a description of each surcharge that is on, and None for each that is unknown.
+
+    Surcharges that are off are left out. The new object's headers are consulted first, because they
+    need no permission on the bucket, and then the bucket's configuration.
+    """
+    found: dict[Surcharge, str | None] = dict.fromkeys(_undetectable_surcharges(head))
     is_versioned = head.get("x-amz-version-id", "null") != "null"
     if is_versioned:
         found[Surcharge.VERSIONING] = "the bucket has versioning enabled"
@@ -26,7 +34,8 @@ def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str], prefix: str) 
         found[Surcharge.VERSIONING] = earlier
     if (kind := head.get("x-amz-storage-class", "")) in _WITH_MINIMUM_DURATION:
         found[Surcharge.STORAGE_CLASS] = f"new objects get the storage class {kind}"
-    # S3 offers the other two only with versioning.
+    # S3 offers Object Lock and replication only with versioning. So if their rules are unreadable,
+    # they are unknown in a versioned bucket and off in any other.
     if until := head.get("x-amz-object-lock-retain-until-date"):
         found[Surcharge.OBJECT_LOCK] = f"a new object is locked until {until}"
     elif (rules := _configuration(bucket, "object-lock")) is None:
@@ -62,7 +71,8 @@ def s3_lifecycle_rules(
 
 
 def _lifecycle_rule(rule: ElementTree.Element) -> LifecycleRule | None:
-    # Aquifer's objects have no tags.
+    """Describes an XML rule that expires or archives Aquifer's objects; None for any other rule."""
+    # A rule that filters by tag does not apply, because Aquifer's objects have no tags.
     if rule.findtext("{*}Status") != "Enabled" or rule.findtext(".//{*}Tag/{*}Key"):
         return None
     classes = {kind.text for kind in rule.iterfind("{*}Transition/{*}StorageClass")}
@@ -79,25 +89,30 @@ def _lifecycle_rule(rule: ElementTree.Element) -> LifecycleRule | None:
 
 
 def _earlier_versions(bucket: BucketRequests, prefix: str) -> str | None:
-    """Describes what suspended versioning still keeps; None if that is unknown.
+    """Describes the old versions that a bucket with suspended versioning may still keep.
 
-    Deleting an object from before only hides its version.
+    Returns "" if the bucket keeps none, and None if that is unknown. Deleting an object that was
+    written before the suspension only hides its version.
     """
-    if (status := _configuration(bucket, "versioning")) is None:
+    if (versioning := _configuration(bucket, "versioning")) is None:
         return None
-    if not status.findtext("{*}Status"):
+    if not versioning.findtext("{*}Status"):
         return ""
     if (listed := _configuration(bucket, "versions", absent=(), prefix=prefix)) is None:
         return None
-    is_whole = listed.findtext("{*}IsTruncated") == "false"
-    ids = listed.iterfind("{*}Version/{*}VersionId")
-    if is_whole and all(each.text == "null" for each in ids):
+    is_listing_complete = listed.findtext("{*}IsTruncated") == "false"
+    version_ids = listed.iterfind("{*}Version/{*}VersionId")
+    # "null" is the version id of an object that was written while versioning was off.
+    if is_listing_complete and all(each.text == "null" for each in version_ids):
         return ""
     return "the bucket's versioning is only suspended, which keeps the versions that were written before"
 
 
-def _invisible(head: Mapping[str, str]) -> tuple[Surcharge, ...]:
-    """The settings that this store may have, but that the S3 API does not show."""
+def _undetectable_surcharges(head: Mapping[str, str]) -> tuple[Surcharge, ...]:
+    """Returns the surcharges that this store may have, but that the S3 API does not show.
+
+    The headers tell whether the store is Google's, Amazon's or another one.
+    """
     if any(name.lower().startswith(("x-goog-", "x-guploader-")) for name in head):
         return (
             Surcharge.SOFT_DELETE,
@@ -111,9 +126,10 @@ def _invisible(head: Mapping[str, str]) -> tuple[Surcharge, ...]:
 def _configuration(
     bucket: BucketRequests, name: str, *, absent: Container[int] = (404, 501), **query: str
 ) -> ElementTree.Element | None:
-    """Reads one of the bucket's configuration documents.
+    """Reads the bucket's configuration document `name`, such as "lifecycle".
 
-    It is empty if the status is among `absent`, and None if it cannot be read.
+    Returns an empty element if the store answers with an HTTP status in `absent`, and None if the
+    document cannot be read for another reason.
     """
     try:
         return ElementTree.fromstring(bucket.send("GET", None, query={name: "", **query}).data)

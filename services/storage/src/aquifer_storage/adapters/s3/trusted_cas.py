@@ -28,15 +28,16 @@ class TrustedCas:
             self._files = TlsFiles(
                 authorities=ca_file, certificates=None, key=None, interval_s=interval_s
             )
-        self._made: tuple[bytes | None, ssl.SSLContext] | None = None
+        # The last context, with the contents of the CA file from which it was built.
+        self._cached: tuple[bytes | None, ssl.SSLContext] | None = None
 
     def context(self) -> ssl.SSLContext:
         """The context for a new connection; checks the file at most once per interval."""
         authorities = None if self._files is None else self._files.current().authorities
-        made = self._made
-        if made is None or made[0] != authorities:
-            made = self._made = (authorities, _context(authorities))
-        return made[1]
+        cached = self._cached
+        if cached is None or cached[0] != authorities:
+            cached = self._cached = (authorities, _context(authorities))
+        return cached[1]
 
 
 def https_context(ca_path: str | None = None, *, ca_pem: str | None = None) -> ssl.SSLContext:

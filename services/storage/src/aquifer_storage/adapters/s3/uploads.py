@@ -35,6 +35,7 @@ class S3Upload:
         )
 
     async def complete(self) -> bool:
+        """Completes the upload unless the key exists, and returns whether this call created it."""
         try:
             await self._complete(replace=False)
         except PreconditionFailedByStoreError:
@@ -45,7 +46,8 @@ class S3Upload:
                 return False
             await self._complete(replace=True)
         except UploadGoneError:
-            # The response of an attempt that succeeded may have been lost; the copy compares sizes.
+            # An earlier attempt may have succeeded and lost its response. If the object exists,
+            # the caller compares its size with the uploaded size.
             if await self._store.size_bytes(self._key) is None:
                 raise
             return False
@@ -73,7 +75,8 @@ async def upload_keys(store: HttpObjectStore[S3Client], prefix: str) -> AsyncIte
         is_empty = False
         yield key
     if is_empty and prefix:
-        # MinIO treats the prefix as a whole key. A policy may forbid listing without one.
+        # MinIO treats the prefix as a whole key, so list all uploads and filter them here.
+        # A policy may forbid listing without a prefix.
         with suppress(RefusedByStoreError):
             async for key in _listed_keys(store, ""):
                 if key.startswith(prefix):
@@ -81,6 +84,7 @@ async def upload_keys(store: HttpObjectStore[S3Client], prefix: str) -> AsyncIte
 
 
 async def _listed_keys(store: HttpObjectStore[S3Client], prefix: str) -> AsyncIterator[str]:
+    """Yields the keys of the incomplete uploads that the store lists for a prefix, page by page."""
     after = ""
     while True:
         page = await store.request(
@@ -90,6 +94,7 @@ async def _listed_keys(store: HttpObjectStore[S3Client], prefix: str) -> AsyncIt
         )
         for key in page.keys:
             yield key
+        # A page that does not get past `after` would be requested again forever.
         if not page.is_truncated or not page.keys or page.keys[-1] <= after:
             return
         after = page.keys[-1]

@@ -1,7 +1,8 @@
 """S3 writes with server-verified checksums.
 
-Only this detects corruption in transit, since some stores ignore the signature's payload digest. The checksum
-is CRC-32C, with a permanent fallback to Content-MD5 for stores that do not support it.
+Only such a checksum detects corruption in transit, since some stores ignore the signature's payload
+digest. The checksum is CRC-32C, with a permanent fallback to Content-MD5 for stores that do not
+support it. A store *confirms* a CRC-32C by repeating it in its response.
 """
 
 import base64
@@ -76,8 +77,10 @@ class CheckedWrites(BucketRequests):
         return self._write_once(key, data, {**_CREATION}, sha256)
 
     def direct_creation(self, data: bytes) -> tuple[DictType, dict[str, str]] | None:
-        """Return the headers that `create` would send, and those of a response that confirms it;
-        None until the store has confirmed a CRC-32C.
+        """Returns the headers for a caller that sends the request of `create` by itself.
+
+        The result is the request's headers, and the headers that a response must have to confirm
+        the write. It is None until the store has confirmed a CRC-32C.
         """
         if not (self._knows_crc32c and self._proved_crc32c):
             return None
@@ -90,20 +93,20 @@ class CheckedWrites(BucketRequests):
     def _write_once(
         self, key: str, data: Buffer, headers: DictType, sha256: str | None = None
     ) -> bool:
-        """Make a conditional write.
+        """Makes a conditional write, and returns whether the store confirmed its CRC-32C.
 
-        It cannot be repeated with another checksum, so Content-MD5 is sent too until the store has
-        confirmed a CRC-32C.
+        Once the write has succeeded, its condition prevents a repetition with another checksum. So
+        Content-MD5 is sent too until the store has confirmed a CRC-32C.
         """
         if not self._knows_crc32c:
             self._send("PUT", key, data, {**headers, MD5_HEADER: _md5(data)}, sha256=sha256)
             return False
-        checksum, is_proven = _crc32c(data), self._proved_crc32c
-        checked: DictType = {**headers, CRC32C_HEADER: checksum}
-        if not is_proven:
-            checked[MD5_HEADER] = _md5(data)
+        checksum, relies_on_crc32c = _crc32c(data), self._proved_crc32c
+        checksum_headers: DictType = {**headers, CRC32C_HEADER: checksum}
+        if not relies_on_crc32c:
+            checksum_headers[MD5_HEADER] = _md5(data)
         try:
-            answer = self._send("PUT", key, data, checked, sha256=sha256)
+            answer = self._send("PUT", key, data, checksum_headers, sha256=sha256)
         except S3Error as error:
             if error.code not in _UNKNOWN_HEADER:
                 raise
@@ -116,13 +119,14 @@ class CheckedWrites(BucketRequests):
             return True
         if confirmed is None:
             self._forget_crc32c()
-        if confirmed is not None or is_proven:
+        if confirmed is not None or relies_on_crc32c:
+            # The checksum differs, or the store ignored the only one that was sent.
             # A retry fails its condition, and the object is then read back.
-            raise _other_checksum(key, data, confirmed, checksum)
+            raise _checksum_mismatch_error(key, data, confirmed, checksum)
         return False
 
     def begin_upload(self, key: str) -> str:
-        """Start a multipart upload and return its id."""
+        """Starts a multipart upload, with CRC-32C if the store accepts it, and returns its id."""
         if self._knows_crc32c:
             try:
                 return self.create_upload(
@@ -154,7 +158,7 @@ class CheckedWrites(BucketRequests):
             raise ServerError("the upload returned status 200 with an error body", 500)
 
     def refuses_damage(self, key: str, data: Buffer) -> bool:
-        """Whether the store refuses a body that does not match its checksum."""
+        """Writes `data` with a wrong checksum on purpose, and returns whether the store refused it."""
         other = b"other"
         wrong: DictType = {MD5_HEADER: _md5(other)}
         if self._knows_crc32c:
@@ -170,6 +174,7 @@ class CheckedWrites(BucketRequests):
     def _write(
         self, key: str, data: Buffer, headers: DictType, query: DictType | None = None
     ) -> BaseHTTPResponse:
+        """Sends a PUT with CRC-32C, or with Content-MD5 if the store does not support CRC-32C."""
         if self._knows_crc32c:
             answer = self._write_with_crc32c(key, data, headers, query)
             if answer is not None:
@@ -179,6 +184,7 @@ class CheckedWrites(BucketRequests):
         return answer
 
     def _forget_crc32c(self) -> None:
+        """Falls back to Content-MD5 for all later writes, and logs that once."""
         self._proved_crc32c = False
         if self._knows_crc32c:
             self._knows_crc32c = False
@@ -189,7 +195,13 @@ class CheckedWrites(BucketRequests):
     def _write_with_crc32c(
         self, key: str, data: Buffer, headers: DictType, query: DictType | None
     ) -> BaseHTTPResponse | None:
-        """Write a body; None if the store does not support the checksum."""
+        """Sends a PUT with a CRC-32C, and returns the response that confirms the checksum.
+
+        Returns None if the store rejects or ignores the checksum header.
+
+        Raises:
+            RemoteStorageUnavailableError: The store reports a different checksum.
+        """
         checksum = _crc32c(data)
         try:
             answer = self._send("PUT", key, data, {**headers, CRC32C_HEADER: checksum}, query)
@@ -201,7 +213,7 @@ class CheckedWrites(BucketRequests):
         if confirmed is None:
             return None
         if confirmed != checksum:
-            raise _other_checksum(key, data, confirmed, checksum)
+            raise _checksum_mismatch_error(key, data, confirmed, checksum)
         self._proved_crc32c = True
         return answer
 
@@ -215,6 +227,11 @@ class CheckedWrites(BucketRequests):
         *,
         sha256: str | None = None,
     ) -> BaseHTTPResponse:
+        """Sends a request, with the configured server-side encryption (SSE) headers where they apply.
+
+        Raises:
+            RefusedByStoreError: Encryption was requested, but the response does not confirm it.
+        """
         # S3 rejects encryption headers on parts and on completion, which have a query.
         sse = {} if query else self.sse_headers
         response = self.send(method, key, data, {**headers, **sse}, query, sha256=sha256)
@@ -230,6 +247,7 @@ class CheckedWrites(BucketRequests):
 
 
 def _parts_document(parts: Sequence[WrittenPart]) -> bytes:
+    """Returns the XML body of the request that completes a multipart upload."""
     root = ElementTree.Element("CompleteMultipartUpload", xmlns=_NAMESPACE)
     for part in sorted(parts, key=lambda part: part.number):
         element = ElementTree.SubElement(root, "Part")
@@ -240,7 +258,7 @@ def _parts_document(parts: Sequence[WrittenPart]) -> bytes:
     return ElementTree.tostring(root)
 
 
-def _other_checksum(
+def _checksum_mismatch_error(
     key: str, data: Buffer, confirmed: str | None, sent: str
 ) -> RemoteStorageUnavailableError:
     return RemoteStorageUnavailableError(

@@ -1,6 +1,8 @@
-"""Takes requests, and keeps their leases.
+"""Picks up trash requests from the metadata service, and renews their leases while they run.
 
-Every step can be repeated, so any storage service may continue a request whose lease has ended.
+A trash request is a restore or an erasure of one topic's deleted records. Saving a request reserves
+it for this service for ten seconds, which is its lease. A request is *due* while no service holds
+its lease. Every step can be repeated, so any storage service may continue a due request.
 """
 
 import asyncio
@@ -21,14 +23,18 @@ from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 
 logger = structlog.get_logger(__name__)
 
-_AT_ONCE: Final = 8
+_MAX_RUNNING: Final = 8
 _RENEWAL_S: Final = 2.0
-_UPDATE_S: Final = 7.0
-"""With `_RENEWAL_S`, less than the lease. So a service that is cut off stops before another one begins."""
-_RESULTS_S: Final = 120.0
+_UPDATE_DEADLINE_S: Final = 7.0
+"""This plus `_RENEWAL_S` is less than the lease, so a cut-off service stops before another begins."""
+_RESULTS_DEADLINE_S: Final = 120.0
 _MAX_FAILURES: Final = 1_000
 _PAGE: Final = 500
-_PASSING: Final = (errors.UnavailableError, errors.DeadlineExceededError, errors.QuotaExceededError)
+_TRANSIENT_ERRORS: Final = (
+    errors.UnavailableError,
+    errors.DeadlineExceededError,
+    errors.QuotaExceededError,
+)
 
 
 class Attempt:
@@ -40,9 +46,14 @@ class Attempt:
         self._saving = asyncio.Lock()
 
     async def run(self, work: Callable[[Attempt], Awaitable[None]]) -> None:
-        """Does the work while the lease lasts.
+        """Runs `work` while renewing the request's lease, and then saves the outcome.
 
-        A refusal ends the request, and any other error leaves it to a later attempt.
+        An `AquiferError` that is not transient finishes the request with a failure. A transient or
+        unexpected error leaves the request to a later attempt.
+
+        Raises:
+            UnavailableError: The request needs another attempt.
+            ConcurrentUpdateError: This attempt has lost the request.
         """
         await self.save()
         is_over = asyncio.Event()
@@ -58,7 +69,7 @@ class Attempt:
             try:
                 await work(self)
                 self.request.is_finished = True
-            except _PASSING as error:
+            except _TRANSIENT_ERRORS as error:
                 self.request.error = error.message
             except errors.ConcurrentUpdateError:
                 raise
@@ -76,16 +87,17 @@ class Attempt:
             raise errors.UnavailableError(self.request.error)
 
     async def save(self, results: pb.TrashRequest | None = None) -> None:
-        """Saves the request, after adding results to it.
+        """Saves the request with `results` merged into it, which also renews the lease.
 
         Raises:
-            ConcurrentUpdateError: It is no longer this attempt's.
+            ConcurrentUpdateError: This attempt has lost the request: it was changed elsewhere, or
+                the metadata service has finished it with a failure.
         """
         async with self._saving:
             sent = pb.UpdateTrashRequestRequest(request=self.request)
             sent.request.MergeFrom(results or pb.TrashRequest())
             del sent.request.failures[_MAX_FAILURES:]
-            deadline_s = _RESULTS_S if results else _UPDATE_S
+            deadline_s = _RESULTS_DEADLINE_S if results else _UPDATE_DEADLINE_S
             answer = await self.metadata.update_trash_request.within(deadline_s).send(sent)
             if answer.request.is_finished and not sent.request.is_finished:
                 raise errors.ConcurrentUpdateError(answer.request.failures[0])
@@ -94,11 +106,11 @@ class Attempt:
             self.request.revision = answer.request.revision
 
     def begin(self, stage: str) -> None:
-        """Names the work for the operator."""
+        """Starts a new stage in the progress that the operator sees."""
         self.request.stage, self.request.done = stage, 0
 
     async def starts(self) -> dict[int, pb.KeptRecords]:
-        """Returns the present starts of the topic's partitions."""
+        """Returns the current kept start and log start of the topic's partitions, by partition."""
         asked = pb.ListKeptRecordsRequest(topic=self.request.topic)
         topic_id, pages = self.request.topic_id, self.metadata.list_kept_records.send(asked)
         rows = [row async for page in pages for row in page.partitions]
@@ -111,36 +123,48 @@ class Attempt:
             await self.metadata.raise_kept_starts(starts=starts[first : first + _PAGE])
 
     async def await_arrivals(self) -> list[str]:
-        """Waits for the topic's deletions that have begun, and returns a failure if they make no progress."""
+        """Waits until the topic's segments that are already being deleted have arrived in the trash.
+
+        Returns an empty list, or one failure message if the deletions stop making progress.
+        """
         self.begin("waiting for deletions")
         topic = self.request.topic
         asked = pb.CountArrivalsRequest(topic=topic, for_restore=self.request.HasField("restore"))
 
         async def count() -> int:
             answer = await self.metadata.count_arrivals.send(asked)
+            # The next polls then ignore deletions that begin during the wait.
             asked.begun_until_ms = answer.begun_until_ms
             return answer.segments.get(self.request.topic_id, 0)
 
         left = await while_it_changes(count)
-        late = (
+        message = (
             f"a manager or Apache Kafka has yet to move deleted segments of {topic} to the trash "
             f"({left:,} left); see `aquifer status`"
         )
-        return [late] if left else []
+        return [message] if left else []
 
 
 def is_erased(
     request: pb.TrashRequest, kept: Mapping[int, pb.KeptRecords], entries: TrashEntries
 ) -> Callable[[TrashEntry], bool]:
-    """Returns the test of whether an erasure takes an entry of its topic; see the message `Erasure`."""
+    """Returns a predicate that tells whether an erasure request covers a trash entry of its topic.
+
+    It covers a segment that ends below its partition's kept start, which `kept` has by partition.
+    It also covers what the operator had seen: segments that were deleted by `deleted_until_ms` and
+    end below `below_offsets`. If the erasure names a cluster, only that cluster's deletions count.
+    """
     erasure = request.erasure
 
     def test(entry: TrashEntry) -> bool:
-        number = entries.partition_of(entry).partition
-        below = kept[number].kept_start_offset if number in kept else 0
+        partition = entries.partition_of(entry).partition
+        erase_below = kept[partition].kept_start_offset if partition in kept else 0
         if entry.deleted_ms <= erasure.deleted_until_ms:
-            below = max(below, erasure.below_offsets.get(number, 0))
-        return entry.end_offset < below and erasure.cluster_digest in ("", entry.cluster_digest)
+            erase_below = max(erase_below, erasure.below_offsets.get(partition, 0))
+        return entry.end_offset < erase_below and erasure.cluster_digest in (
+            "",
+            entry.cluster_digest,
+        )
 
     return test
 
@@ -159,12 +183,16 @@ class TrashRequests:
         self._running: dict[tuple[str, str], asyncio.Task[None]] = {}
 
     async def _start_due(self) -> None:
-        """Starts attempts, and raises the error of one that has failed since the last call."""
+        """Starts an attempt for each due request, up to `_MAX_RUNNING` attempts at a time.
+
+        Afterwards it raises the error of an attempt that has failed since the last call, unless
+        that attempt only lost its request to a concurrent update.
+        """
         ended = [self._running.pop(key) for key, task in list(self._running.items()) if task.done()]
         failures = [error for task in ended if (error := task.exception())]
-        for request in await open_requests(self._channel, most_due=2 * _AT_ONCE):
+        for request in await open_requests(self._channel, most_due=2 * _MAX_RUNNING):
             key = request.topic_id, request.restore.name
-            if request.is_due and key not in self._running and len(self._running) < _AT_ONCE:
+            if request.is_due and key not in self._running and len(self._running) < _MAX_RUNNING:
                 task = asyncio.create_task(Attempt(self._channel, request).run(self._work))
                 task.add_done_callback(lambda _: self.loop.wake())
                 self._running[key] = task
@@ -182,7 +210,10 @@ class TrashRequests:
 async def open_requests(
     channel: Channel, topic: str = "", most_due: float = math.inf
 ) -> list[pb.TrashRequest]:
-    """Returns the unfinished requests, or the first ones."""
+    """Returns the unfinished requests of a topic, or of all topics if `topic` is empty.
+
+    The listing stops after the page with which `most_due` due requests have been found.
+    """
     found = list[pb.TrashRequest]()
     async with MetadataServiceClient(channel).list_trash_requests.open(topic=topic) as pages:
         async for page in pages:
