@@ -29,6 +29,8 @@ from aquifer_storage.domain.write.upload_claims import UploadClaims
 from aquifer_storage.settings import StorageSettings
 
 _SWEEP_DEADLINE_S: Final = 3600.0
+_REST_PER_COPY_TIME: Final = 20
+_MAX_REST_S: Final = 600.0
 
 type Store = S3ObjectStore | CloudObjectStore | FilesystemObjectStore
 type Guard = Callable[[], Awaitable[None]] | None
@@ -38,13 +40,15 @@ type Guard = Callable[[], Awaitable[None]] | None
 def safeguard_checking(
     settings: StorageSettings, safeguards: Safeguards, storage: RemoteStorage
 ) -> SupervisedLoop:
-    """The loop that notices the safeguards of other replicas, and records this one's before it has
-    anything to write.
+    """Returns the loop that keeps the safeguards, such as encryption, in step with the store.
+
+    It notices the safeguards that other instances of the service have recorded. It also records
+    those of this instance before the first write needs them.
     """
 
     async def check() -> None:
         await safeguards.refresh()
-        with suppress(AquiferError):  # The other loops and the probes report it.
+        with suppress(AquiferError):  # The other loops and the probes report the error.
             await storage.require_identity()
 
     interval_s = settings.metadata.interval_s
@@ -57,14 +61,21 @@ def metadata_loops(
     identity: StoreIdentity,
     storage: RemoteStorage,
 ) -> list[SupervisedLoop]:
-    """The loops that recheck the store's identity and the cluster's owner, and finish stalled deletions."""
-    link = settings.metadata
+    """Returns the loops that depend on the metadata service.
+
+    They recheck the store's identity, finish stalled deletions, and refresh the bucket's record of
+    which database owns the cluster. A read-only service has only the first.
+    """
+    metadata_settings = settings.metadata
     deletions = StalledDeletions(
-        metadata, storage.delete_segment, SystemClock(), min_age_s=link.deletion_stalled_after_s
+        metadata,
+        storage.delete_segment,
+        SystemClock(),
+        min_age_s=metadata_settings.deletion_stalled_after_s,
     )
     loop = partial(
         SupervisedLoop,
-        interval_s=link.interval_s,
+        interval_s=metadata_settings.interval_s,
         backoff_min_s=1.0,
         run_deadline_s=_SWEEP_DEADLINE_S,
     )
@@ -73,14 +84,20 @@ def metadata_loops(
         loops.append(loop("stalled deletions", deletions.finish))
     if (owner := identity.owner) is not None:
 
-        async def keep_record() -> None:
+        async def refresh_owner_record() -> None:
             await identity.require_store()
             await owner.refresh()
 
-        # A longer backoff could miss a recovery's challenge.
-        retry_s = min(1.0, link.interval_s)
+        # A recovery writes a challenge to the bucket to see whether the owner is alive. A longer
+        # backoff could miss it.
+        retry_s = min(1.0, metadata_settings.interval_s)
         loops.append(
-            loop("cluster owner", keep_record, backoff_min_s=retry_s, backoff_max_s=link.interval_s)
+            loop(
+                "cluster owner",
+                refresh_owner_record,
+                backoff_min_s=retry_s,
+                backoff_max_s=metadata_settings.interval_s,
+            )
         )
     return loops
 
@@ -109,13 +126,16 @@ def trash_purging(purge: TrashPurge, require: Guard) -> SupervisedLoop:
 
 
 def kept_start_copying(copies: KeptStartCopies) -> SupervisedLoop:
-    """The loop that copies the kept starts to the bucket. It rests longer after a long export."""
+    """Returns the loop that copies the kept starts to the bucket.
+
+    After each copy it rests in proportion to the time that the copy took.
+    """
     clock = SystemClock()
 
     async def copy() -> None:
         begun_s = clock.monotonic_s()
         await copies.save()
-        await clock.sleep(min(600.0, 20 * (clock.monotonic_s() - begun_s)))
+        await clock.sleep(min(_MAX_REST_S, _REST_PER_COPY_TIME * (clock.monotonic_s() - begun_s)))
 
     return SupervisedLoop(
         "copy of kept starts", copy, interval_s=30.0, run_deadline_s=_SWEEP_DEADLINE_S
@@ -142,7 +162,7 @@ def upload_sweeping(settings: StorageSettings, objects: Store, require: Guard) -
 def leftover_sweeper(
     settings: StorageSettings, objects: Store, limits: WorkLimits, metadata: MetadataView | None
 ) -> LeftoverSweeper:
-    """Finds the objects of failed copies."""
+    """Builds the sweeper that deletes the objects of failed copies, within the deletion limits."""
     return LeftoverSweeper(
         LimitedObjectStore(objects, limits, Work.DELETE),
         objects,
@@ -161,7 +181,11 @@ def leftover_sweeping(
     *,
     purge: TrashPurge | None = None,
 ) -> SupervisedLoop:
-    """Build the sweep of objects left by failed copies."""
+    """Returns the loop that deletes the objects left by failed copies.
+
+    Each run first calls `require`, which raises unless the store may be changed. With `purge`, it
+    then repairs the trash's pins, which protect the data of restored segments.
+    """
     copying = settings.copying
     sweeper = leftover_sweeper(settings, objects, limits, metadata)
 

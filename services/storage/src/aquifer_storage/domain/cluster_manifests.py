@@ -46,7 +46,7 @@ class ClusterManifests:
         self._prefix = f"{key_prefix}{INTERNAL_FOLDER}{folder}/"
 
     async def put(self, cluster_id: str, sequence: int, data: bytes) -> bool:
-        """Calls `create` and then `prune`. Returns whether this data is the newest."""
+        """Writes a manifest and prunes old ones. Returns whether it was written and is the newest."""
         is_new = await self.create(cluster_id, sequence, data)
         return await self.prune(cluster_id) <= sequence and is_new
 
@@ -56,17 +56,19 @@ class ClusterManifests:
         return bool(await self._objects.create(self._key(cluster_id, sequence), data))
 
     async def prune(self, cluster_id: str) -> int:
-        """Deletes a cluster's surplus manifests, and returns the highest sequence number.
+        """Deletes a cluster's surplus manifests, and returns its highest sequence number (0 if none).
 
-        Call it only after `create`.
+        Call it only after `create`, which checks that the store may be changed.
         """
-        own = [manifest for manifest in await self.stored() if manifest.cluster_id == cluster_id]
-        if keys := [self._key(cluster_id, old.sequence) for old in _surplus(own)]:
+        newest_first = [
+            manifest for manifest in await self.stored() if manifest.cluster_id == cluster_id
+        ]
+        if keys := [self._key(cluster_id, old.sequence) for old in _surplus(newest_first)]:
             try:
                 await self._objects.delete(keys)
             except AquiferError as error:  # the new one is written, and the next write tries again
                 logger.warning("cluster_manifest_kept", error=error.message)
-        return own[0].sequence if own else 0
+        return newest_first[0].sequence if newest_first else 0
 
     async def get(self, cluster_id: str, sequence: int) -> bytes:
         return await self._objects.get(self._key(cluster_id, sequence))
@@ -90,11 +92,14 @@ class ClusterManifests:
 
 
 def _surplus(newest_first: Sequence[StoredManifest]) -> list[StoredManifest]:
-    """Returns all but the three newest manifests, and the last three of a chain whose members are
-    half a minute apart.
+    """Returns the manifests that may be deleted.
 
-    Transactions can cause many manifests in a second. A replica of the bucket gets writes and
-    deletions late and in any order, so it might have none of those at a given moment.
+    The three newest manifests stay. So do the newest three of a chain that starts at the oldest
+    manifest and whose members are at least half a minute apart.
+
+    The chain is for replicas of the bucket. Transactions can cause many manifests in a second. A
+    replica gets writes and deletions late and in any order, so at a given moment it might have none
+    of those short-lived manifests.
     """
     spaced: list[StoredManifest] = []
     for manifest in reversed(newest_first):
