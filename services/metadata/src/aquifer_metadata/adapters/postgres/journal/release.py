@@ -1,5 +1,9 @@
-"""Deletes journal data that checkpoints leave behind: that of deleted topics, and chunks kept while
-expiration was paused.
+"""Deletes the journal data that checkpoints leave behind.
+
+That data is the logs (rows of `coordinated_log`) and chunks of deleted topics, and the chunks that
+were kept while a topic's expiration was paused. A chunk here is a row of `coordinated_chunk`: the
+checkpointed journal entries of a range of one partition's offsets. To *release* such rows is to
+delete them.
 """
 
 import uuid
@@ -31,9 +35,10 @@ WHERE x.end_offset <= l.released_offset AND NOT {KEEPS_WAL_FILES}"""
 
 
 def _delete_some(table: str, condition: str) -> str:
-    """Builds a statement that deletes a batch of rows.
+    """Builds a statement that deletes a batch of the rows of `table` that meet `condition`.
 
-    It skips rows that a checkpoint has locked, so the two cannot deadlock.
+    The caller fills the placeholder `{topics}` with a filter on topics. The statement skips rows
+    that a checkpoint has locked, so that it cannot deadlock with the checkpoint.
     """
     return f"""
 DELETE FROM {table} WHERE ctid = ANY (ARRAY(
@@ -81,7 +86,10 @@ WHERE p.topic_id = ANY (CAST(:topic_ids AS uuid[])) AND (r.topic_id, r.partition
 
 
 class LogRelease:
-    """Calls `release_logs` for the topics that were just deleted or whose pause has ended, and rarely for all."""
+    """Deletes the needless journal data of topics that were just deleted or whose expiration has resumed.
+
+    An occasional run, called a sweep, covers all topics.
+    """
 
     def __init__(self, database: Database, clock: Clock) -> None:
         self._database = database
@@ -89,10 +97,11 @@ class LogRelease:
         self._paused: set[uuid.UUID] = set()
 
     async def run(self) -> None:
-        """Releases what has become needless since the last run."""
+        """Deletes the logs and chunks that have become needless since the last run."""
         run = self._sweeps.begin()
         paused = {row.topic_id for row in await self._database.rows(_PAUSED)}
-        if run.since_ms is None:
+        is_sweep = run.since_ms is None
+        if is_sweep:
             await release_logs(self._database)
         else:
             deleted = await self._database.rows(_DELETED_SINCE, {"since_ms": run.since_ms})
@@ -116,10 +125,11 @@ async def release_logs(database: Database, topic_ids: Collection[uuid.UUID] | No
 
 
 async def release_unknown_topic(connection: AsyncConnection, topic_id: uuid.UUID) -> int:
-    """Drops the logs of a topic that does not exist, and returns their number.
+    """Deletes the logs and chunks of a topic that does not exist, and returns how many partitions had any.
 
     Raises:
-        InvalidRequestError: Its deletion can be undone, which needs the logs.
+        InvalidRequestError: The topic's deletion can still be undone, and undoing it needs the
+            logs.
     """
     key = {"topic_id": topic_id}
     if await connection.scalar(_IS_UNDOABLE, key):
@@ -131,11 +141,12 @@ async def release_unknown_topic(connection: AsyncConnection, topic_id: uuid.UUID
 
 
 async def keep_leader_epochs(connection: AsyncConnection, topic_ids: Collection[uuid.UUID]) -> None:
-    """Saves the leader epochs of coordinated partitions.
+    """Saves the leader epochs of these topics' coordinated partitions in `remote_log_partition`.
 
-    Call it after marking their topics for deletion, before the rows are deleted.
+    Call it after marking the topics for deletion, and before their rows are deleted.
 
-    A restored topic continues above these epochs. The journal ignores a leader whose epoch is below
-    one that it has recorded, and no manager may have heard of that one.
+    A restored topic continues above the saved epochs. It must, because the journal ignores a leader
+    whose epoch is below the highest that the journal has recorded, and it is possible that no
+    manager has heard of that highest epoch.
     """
     await connection.execute(_KEEP_LEADER_EPOCHS, {"topic_ids": list(topic_ids)})

@@ -18,7 +18,13 @@ _TOTALS: Final = text(
 
 @dataclass(slots=True, kw_only=True)
 class ShardChooser:
-    """Chooses shards within one transaction that holds the cluster's lock. It writes nothing."""
+    """Chooses shards within one transaction that holds the cluster's lock. It writes nothing.
+
+    Attributes:
+        loads: The load that each shard's owner has reported, by shard.
+        totals: The number of partitions of each shard, including those that this object has placed.
+        coordinators: The number of running coordinators that can own a shard.
+    """
 
     loads: dict[int, float]
     totals: Counter[int]
@@ -35,7 +41,10 @@ class ShardChooser:
         )
 
     def choose(self, count: int, present: Collection[int] = ()) -> list[int]:
-        """Returns the shards of a topic's new partitions. `present` has those of its other partitions."""
+        """Returns a shard for each of a topic's `count` new partitions, and adds them to `totals`.
+
+        `present` has the shards of the topic's existing partitions.
+        """
         shards = wanted_shards(self.totals.total() + count, self.coordinators, self.loads.values())
         chosen = placed(
             count,

@@ -1,4 +1,12 @@
-"""Stores the journal's rounds, leases and checkpoints. Only the report of a lost round locks the cluster row."""
+"""Stores the journal's rounds, the leases on its shards, and its checkpoints in PostgreSQL.
+
+A shard's *head* is the sequence number and hash of its last round. A checkpoint stores *logs* (each
+partition's offsets and producer snapshot) and *chunks* (the journal entries of a range of a
+partition's offsets). A log's snapshot may be stored in several *parts*: a whole snapshot, and the
+changes since.
+
+Only `require_round`, when it finds that a round was lost, locks the cluster row.
+"""
 
 import asyncio
 import json
@@ -54,8 +62,9 @@ from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, KE
 from aquifer_metadata.domain.recovery.awaited import Protection
 from aquifer_metadata.domain.rollback import RollbackDetector
 
-_CHECKPOINTS: Final = 0x4A524E4C
+_CHECKPOINT_LOCK_ID: Final = 0x4A524E4C
 _STATEMENT_BYTES: Final = 8 << 20
+_ROW_OVERHEAD_BYTES: Final = 200
 # Encoding the rows of a statement holds up the service's other requests.
 _ROWS_PER_STATEMENT: Final = 4_000
 # A new epoch starts a checkpoint in every shard. Together they would take all connections, and hold
@@ -363,7 +372,11 @@ _TRIM: Final = text(
 
 
 class SqlJournalStore:
-    """Implements `JournalStore`. With a detector, its position covers each round that is appended."""
+    """Implements `JournalStore` on PostgreSQL.
+
+    With a rollback detector, an append returns only once the detector's database position includes
+    the new round, so that a later loss of the round is noticed.
+    """
 
     def __init__(
         self,
@@ -375,7 +388,7 @@ class SqlJournalStore:
         self._detector = detector
         self._database = database
         self._reserved = database.reserved
-        self._checkpoints = asyncio.Semaphore(_MAX_CHECKPOINTS)
+        self._checkpoint_slots = asyncio.Semaphore(_MAX_CHECKPOINTS)
 
     async def describe(self) -> Shards:
         return await self._database.read(describe_shards)
@@ -388,8 +401,17 @@ class SqlJournalStore:
         impediment: str = "",
         shards: ShardClaim | None = None,
     ) -> Shards:
+        """Renews a coordinator's leases, gives it the ownerless shards that it wants, and returns all shards.
+
+        A coordinator with an `impediment` gets no lease while another running coordinator has no
+        impediment. Without `shards`, the coordinator asks for the journal's only shard.
+
+        Raises:
+            InvalidConfigurationError: `shards` is None, but the journal has several shards.
+        """
         if shards is None and len((await self._reserved.read(describe_shards)).shards) > 1:
-            # It would know neither rule J8 nor the part of J4 that spans shards.
+            # Such a coordinator would know neither rule J8 nor the part of J4 that spans shards
+            # (docs/internals/coordinator.md).
             raise InvalidConfigurationError(
                 f"the coordinator at {address} has not said which shards it wants, although the "
                 "journal has several; set `shards` in its claim"
@@ -400,7 +422,9 @@ class SqlJournalStore:
             "address": address,
             "problem": "" if shards else problem,
             "impediment": impediment,
+            # A broker that cannot reach this coordinator lists this text among its features.
             "vote": topology.MISSED_COORDINATOR + address,
+            # A stopping coordinator is recorded as seen earlier, so it does not count as running.
             "backdated_s": LEASE_S if shards and shards.is_last else 0.0,
             "wanted": sorted(shards.wanted) if shards else None,
             "reports": json.dumps({shard: report._asdict() for shard, report in reports.items()}),
@@ -419,6 +443,12 @@ class SqlJournalStore:
         return self._protection is not None and await self._protection.protects_commits()
 
     async def _add(self, lease: Lease, previous: Head, added: Round) -> None:
+        """Appends a round after the head `previous`, and waits until the database position includes it.
+
+        Raises:
+            InvalidRequestError: The round does not follow `previous`.
+            NotLeaderError: The lease has ended, or the journal has another head.
+        """
         if added.previous != previous:
             raise InvalidRequestError("the round does not follow the given head")
         values = lease._asdict() | {
@@ -428,38 +458,50 @@ class SqlJournalStore:
             "wal_epoch": added.wal_epoch,
             "data": added.data,
         }
-        together = partial(positions.advance, self._reserved, _APPEND_WITH_POSITION, values)
-        if self._detector and await self._detector.try_covered_change(together):
+        append_with_position = partial(
+            positions.advance, self._reserved, _APPEND_WITH_POSITION, values
+        )
+        if self._detector and await self._detector.try_covered_change(append_with_position):
             return
-        mark = self._reserved.mark
+        mark_before_append = self._reserved.mark
         if not await self._reserved.write_once(lambda connection: _APPEND.rows(connection, values)):
+            # Nothing was appended. That is a success if an earlier attempt stored the round.
             await self._require_head(lease, added.head)
         if self._detector:
-            await self._detector.cover_change(mark)
+            await self._detector.cover_change(mark_before_append)
 
     async def _require_head(self, lease: Lease, head: Head) -> None:
+        """Raises `NotLeaderError` unless the lease is still held and the shard's head is `head`."""
         values = lease._asdict() | head._asdict()
         if not await self._reserved.read(lambda connection: _HAS_HEAD.rows(connection, values)):
-            raise _deposed(lease)
+            raise _lease_lost_error(lease)
 
     async def require_round(self, shard: int, sequence: int) -> None:
+        """Checks that the database still has a shard's journal up to the round `sequence`.
+
+        Raises:
+            RemoteStorageUnavailableError: The round or its whole shard is missing. The database is
+                marked as outdated first.
+        """
         generation = generation_of(sequence)
+        # A missing shard is a loss only if it had a round (a generation's start is not one), and
+        # only if the first shard is not in a later generation: a rebuild may leave out a shard.
         is_round = sequence > start_of(generation).sequence
         missing_below = start_of(generation + 1).sequence if is_round else 0
         values = {"shard": shard, "sequence": sequence, "missing_below": missing_below}
 
         async def work(connection: AsyncConnection) -> int | None:
             changes = await change_log.begin(connection)
-            head: int | None = await connection.scalar(_IS_BEHIND, values)
-            if head is not None:
+            stored_head: int | None = await connection.scalar(_IS_BEHIND, values)
+            if stored_head is not None:
                 await positions.mark_outdated(changes, await load_state(connection))
-            return head
+            return stored_head
 
         # Marking is a write, so it fails on a PostgreSQL standby that merely lags.
         is_behind = await self._database.rows(_IS_BEHIND, values)
-        if is_behind and (head := await self._database.write(work)) is not None:
+        if is_behind and (stored_head := await self._database.write(work)) is not None:
             raise RemoteStorageUnavailableError(
-                f"the database is out of date: the journal of shard {shard} ends at round {head},"
+                f"the database is out of date: the journal of shard {shard} ends at round {stored_head},"
                 f" but it had round {sequence}; {REBUILD_REMEDY}",
                 reason=ErrorReason.DATABASE_OUTDATED,
             )
@@ -483,6 +525,7 @@ class SqlJournalStore:
         ]
 
     async def brief_logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
+        """Reads the checkpointed state of logs, with a stub in place of each large producer snapshot."""
         return [
             StoredLog(
                 log_key(row.topic_id, row.partition), row.bounds, row.end_offset, row.producers
@@ -497,11 +540,15 @@ class SqlJournalStore:
         return [_key(topic_id, partition) for topic_id, partition in rows]
 
     async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
+        """Reads, for one log after the other, the first chunks that end after the log's given offset.
+
+        The result stops at a size limit, so it may lack the later logs.
+        """
         keys = list(offsets)
         values = {"offset": list(offsets.values()), **_key_columns(keys)}
         return [
             Chunk(
-                key=keys[row.place - 1],
+                key=keys[row.place - 1],  # SQL counts positions from 1.
                 start_offset=row.start_offset,
                 end_offset=row.end_offset,
                 first_wal_epoch=row.first_wal_epoch,
@@ -512,38 +559,57 @@ class SqlJournalStore:
         ]
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
+        """Stores a checkpoint's chunks and logs, and deletes the rounds and chunks that it makes needless.
+
+        Does nothing if the shard already has this checkpoint or a later one.
+
+        Raises:
+            NotLeaderError: The lease has ended, or the checkpoint is ahead of the shard's head.
+        """
         shard = {"shard": lease.shard}
         is_owned = (_SHARD.shard == lease.shard) & (_SHARD.term == lease.term) & _IS_LEASED
         is_owned &= _SHARD.head_sequence >= checkpoint.sequence
-        advance = update(journal_shard).where(is_owned)
-        advance = advance.values(checkpoint_sequence=checkpoint.sequence, floor=checkpoint.floor)
+        record_checkpoint = update(journal_shard).where(is_owned)
+        record_checkpoint = record_checkpoint.values(
+            checkpoint_sequence=checkpoint.sequence, floor=checkpoint.floor
+        )
 
         async def work(connection: AsyncConnection) -> None:
             # Checkpoints queue here. The shard's row is locked last, so that rounds do not wait.
-            await connection.execute(select(func.pg_advisory_xact_lock(_CHECKPOINTS, lease.shard)))
-            stored = (await connection.execute(select(journal_shard).where(is_owned))).one_or_none()
-            if stored is None:
-                raise _deposed(lease)
-            if stored.checkpoint_sequence < checkpoint.sequence:
+            await connection.execute(
+                select(func.pg_advisory_xact_lock(_CHECKPOINT_LOCK_ID, lease.shard))
+            )
+            shard_row = (
+                await connection.execute(select(journal_shard).where(is_owned))
+            ).one_or_none()
+            if shard_row is None:
+                raise _lease_lost_error(lease)
+            if shard_row.checkpoint_sequence < checkpoint.sequence:
                 for chunks in _in_statements(checkpoint.chunks):
                     values = shard | _key_columns([chunk.key for chunk in chunks])
-                    values |= _columns(chunks, Chunk._fields[1:])
+                    values |= _columns(chunks, Chunk._fields[1:])  # All fields but the key.
                     await _SAVE_CHUNKS.rows(connection, values)
                 for logs in _in_statements(checkpoint.logs):
                     values = shard | _log_columns(logs)
                     await _SAVE_LOGS.rows(connection, values)
                     await _DROP_PARTS.rows(connection, values)
                 for logs in _in_statements(checkpoint.amended, max_rows=_AMENDED_PER_STATEMENT):
-                    await _amend(connection, shard | {"sequence": checkpoint.sequence}, logs)
-                trimmed = {"sequence": checkpoint.sequence, "floor": checkpoint.floor}
-                await connection.execute(_TRIM, shard | trimmed)
-                if not (await connection.execute(advance)).rowcount:
-                    raise _deposed(lease)
+                    await _save_amended_logs(
+                        connection, shard | {"sequence": checkpoint.sequence}, logs
+                    )
+                trim_limits = {"sequence": checkpoint.sequence, "floor": checkpoint.floor}
+                await connection.execute(_TRIM, shard | trim_limits)
+                if not (await connection.execute(record_checkpoint)).rowcount:
+                    raise _lease_lost_error(lease)
 
-        async with self._checkpoints:
+        async with self._checkpoint_slots:
             await self._database.write(work)
 
     async def epoch_use(self, shard: int | None = None) -> EpochUse | None:
+        """Returns which WAL epochs are still needed, or None while no WAL file may be deleted.
+
+        With `shard`, the chunks of other shards are left out, so that answer allows no deletion.
+        """
         chunk = coordinated_chunk.c
 
         async def work(connection: AsyncConnection) -> EpochUse | None:
@@ -564,9 +630,14 @@ class SqlJournalStore:
         return await self._database.snapshot(work)
 
 
-async def _amend(
+async def _save_amended_logs(
     connection: AsyncConnection, common: dict[str, Any], logs: Sequence[StoredLog]
 ) -> None:
+    """Stores logs whose `producers` hold only the changes since the last checkpoint.
+
+    Each change is added as a new part of the log's snapshot, after deleting the parts that a whole
+    snapshot has superseded. `common` has the statements' `shard` and `sequence`.
+    """
     if changed := [log for log in logs if log.producers]:
         values = common | _log_columns(changed)
         await _DROP_VOID_PARTS.rows(connection, values)
@@ -575,22 +646,23 @@ async def _amend(
 
 
 async def describe_shards(connection: AsyncConnection) -> Shards:
-    """Reads the shards, and the coordinators that can take them."""
+    """Reads the shards, and the coordinators that can own them."""
     if not (rows := await _SHARDS.rows(connection)):
         raise change_log.not_initialized()
-    common = rows[0]
+    common = rows[0]  # Every row repeats the columns that describe the cluster.
     candidates = common.candidates or {}
     return Shards(
         cluster_id=common.cluster_id,
         wal_epoch=common.wal_epoch,
         wal_floor=common.wal_floor,
-        shards=tuple(_shard(row.shard) for row in rows if row.shard is not None),
+        shards=tuple(_shard_info(row.shard) for row in rows if row.shard is not None),
         candidates={address: frozenset(wanted) for address, wanted in candidates.items()},
         unreachable=frozenset(common.unreachable),
     )
 
 
-def _shard(row: _ShardRow) -> ShardInfo:
+def _shard_info(row: _ShardRow) -> ShardInfo:
+    """Converts a shard's row, leaving out the owner and its report if the lease has expired."""
     report = row.report if row.is_leased else ShardReport()
     return ShardInfo(
         shard=row.shard,
@@ -609,16 +681,20 @@ def _shard(row: _ShardRow) -> ShardInfo:
 def _in_statements[T: (Chunk, StoredLog)](
     items: Sequence[T], max_rows: int = _ROWS_PER_STATEMENT
 ) -> Iterator[Sequence[T]]:
-    """Splits rows by the size of their last field, so that each part is stored within the statement timeout."""
+    """Splits rows into groups that one statement can store within the statement timeout.
+
+    A group ends at `max_rows` rows or about `_STATEMENT_BYTES`. A row's size is estimated from its
+    last field, which holds a chunk's entries or a log's producers.
+    """
     start = size_bytes = 0
     for end, element in enumerate(items, 1):
-        size_bytes += 200 + len(element[-1])
+        size_bytes += _ROW_OVERHEAD_BYTES + len(element[-1])
         if size_bytes >= _STATEMENT_BYTES or end - start == max_rows or end == len(items):
             yield items[start:end]
             start, size_bytes = end, 0
 
 
-def _deposed(lease: Lease) -> NotLeaderError:
+def _lease_lost_error(lease: Lease) -> NotLeaderError:
     return NotLeaderError(
         f"the lease on shard {lease.shard} in term {lease.term} has ended, or its journal has another head"
     )

@@ -1,4 +1,9 @@
-"""Stores the ACLs and quotas that a link copies."""
+"""Stores the ACLs and quotas that a link copies from its source.
+
+A link's record (`stored`) lists the ACLs and quotas that the link has added, and the link removes
+no others. Its *siblings* are the other links from the same source. An `AccessScope` plans the
+changes, and *withholds* those that would affect the clients of other topics in this cluster.
+"""
 
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
@@ -31,27 +36,37 @@ async def copy_access(
     quotas: Mapping[QuotaKey, float] | None,
     is_covered: Callable[[Acl], bool] = lambda _: True,
 ) -> pb.CopyAccessResponse:
-    """Follows the source's ACLs and quotas, and returns what has changed.
+    """Brings this cluster's ACLs and quotas in line with the source's, and returns what has changed.
 
-    None leaves them as they are, and only covered ACLs are removed.
+    Updates `stored`, which the caller must save.
+
+    Args:
+        acls: The source's ACLs. None leaves this cluster's ACLs unchanged.
+        quotas: The source's quotas. None leaves this cluster's quotas unchanged.
+        is_covered: Whether an ACL is in the part of the source's ACLs that `acls` holds. ACLs
+            outside that part are not removed.
     """
-    of_source = [stored, *await _siblings(connection, stored)]
-    linked = await rows.list_topics(connection)
-    copying = {
-        one.link.name: {row.name for row in linked.get(one.link.name, ()) if not row.sealed}
-        for one in of_source
+    source_links = [stored, *await _siblings(connection, stored)]
+    topics_by_link = await rows.list_topics(connection)
+    copying_by_link = {
+        source_link.link.name: {
+            row.name for row in topics_by_link.get(source_link.link.name, ()) if not row.sealed
+        }
+        for source_link in source_links
     }
-    copies = set[str]().union(*copying.values())
+    all_copying = set[str]().union(*copying_by_link.values())
     scope = AccessScope(
-        copying=copying[stored.link.name],
-        promoted={row.name for one in of_source for row in one.promoted} - copies,
-        foreign=set(await connection.scalars(select(topic.c.name))) - copies,
+        copying=copying_by_link[stored.link.name],
+        promoted={row.name for source_link in source_links for row in source_link.promoted}
+        - all_copying,
+        foreign=set(await connection.scalars(select(topic.c.name))) - all_copying,
         copies_shared=stored.link.copies_shared_access,
     )
     if acls is not None:
-        # A fence is not for the clients here. The same ACL on another topic is the operator's.
+        # A fence denies writes at the source, and must not deny them here. The same ACL on a topic
+        # that is neither promoted nor fenced is the operator's, and is copied.
         fences = set(map(fence_of, scope.promoted)).difference(map(acl_from_pb, stored.acls))
-        fences.update(fence_of(name) for one in of_source for name in one.fenced)
+        fences.update(fence_of(name) for source_link in source_links for name in source_link.fenced)
         acls = set(acls) - fences
     return await _apply(connection, stored, scope, acls, quotas, is_covered=is_covered)
 
@@ -59,27 +74,39 @@ async def copy_access(
 async def release_access(
     connection: AsyncConnection, stored: pb.StoredLink, deleted: Collection[str]
 ) -> pb.CopyAccessResponse | None:
-    """Settles the ACLs and quotas of a link that is deleted with some topics, and returns those that go with it.
+    """Removes or hands over the ACLs and quotas of a link that is being deleted, and returns those removed.
 
-    Links from one source share the ACLs of groups and prefixes, and the quotas, which the first of them has added.
+    `deleted` names the topics that are deleted with the link. Links from one source share the
+    quotas and the ACLs of groups and prefixes, which the first link to copy them has added. A
+    sibling therefore inherits all but the ACLs of the deleted topics.
+
+    If the link has promoted a topic, nothing is removed and the result is None.
     """
     siblings = await _siblings(connection, stored)
     if stored.promoted:
-        # Moved clients may rely on them, and the other links will no longer know of that promotion.
+        # Clients that have moved here may rely on the shared ACLs and quotas. The siblings will not
+        # know of this link's promotions, so they give up the shared ones and never remove them.
         for sibling in siblings:
-            single = [row for row in map(acl_from_pb, sibling.acls) if topic_of(row) is not None]
-            _set_acls(sibling, single)
+            single_topic_acls = [
+                row for row in map(acl_from_pb, sibling.acls) if topic_of(row) is not None
+            ]
+            _set_acls(sibling, single_topic_acls)
             sibling.ClearField("quotas")
             await rows.save_link(connection, sibling)
         return None
     if siblings:
-        heir, own, gone = siblings[0], set(map(acl_from_pb, stored.acls)), set(deleted)
-        shared = {entry for entry in own if topic_of(entry) not in gone}
-        _set_acls(heir, shared.union(map(acl_from_pb, heir.acls)))
-        _set_acls(stored, own - shared)
+        heir, link_acls, deleted_topics = (
+            siblings[0],
+            set(map(acl_from_pb, stored.acls)),
+            set(deleted),
+        )
+        inherited = {entry for entry in link_acls if topic_of(entry) not in deleted_topics}
+        _set_acls(heir, inherited.union(map(acl_from_pb, heir.acls)))
+        _set_acls(stored, link_acls - inherited)
         heir.quotas.extend(stored.quotas)
         stored.ClearField("quotas")
         await rows.save_link(connection, heir)
+    # Following a source without ACLs and quotas removes those that the link still lists.
     scope = AccessScope(copying=(), promoted=(), foreign=())
     return await _apply(connection, stored, scope, (), {})
 
@@ -104,6 +131,10 @@ async def _apply(
     *,
     is_covered: Callable[[Acl], bool] = lambda _: True,
 ) -> pb.CopyAccessResponse:
+    """Follows the source's `acls` and `quotas`, and returns what was changed and what was withheld.
+
+    An argument that is None leaves this cluster's ACLs or quotas unchanged.
+    """
     added, removed = (
         ((), ()) if acls is None else await _copy_acls(connection, stored, scope, acls, is_covered)
     )
@@ -125,13 +156,18 @@ async def _copy_acls(
     wanted: Collection[Acl],
     is_covered: Callable[[Acl], bool],
 ) -> tuple[Collection[Acl], Collection[Acl]]:
-    own = set(map(acl_from_pb, stored.acls))
+    """Applies the ACL changes that `scope` plans, records them in `stored`, and returns (added, removed).
+
+    `wanted` are the source's ACLs. An ACL is removed only if the link added it and `is_covered`
+    accepts it.
+    """
+    added_by_link = set(map(acl_from_pb, stored.acls))
     present = set(map(Acl._make, await connection.execute(select(acl))))
-    added, removed = scope.acl_changes(wanted, present, set(filter(is_covered, own)))
+    added, removed = scope.acl_changes(wanted, present, set(filter(is_covered, added_by_link)))
     if added or removed:
         await apply_rows(connection, acl, list(removed), [entry._asdict() for entry in added])
         await advance_access(connection)
-        _set_acls(stored, (own | added) - removed)
+        _set_acls(stored, (added_by_link | added) - removed)
     return added, removed
 
 
@@ -141,17 +177,24 @@ async def _copy_quotas(
     scope: AccessScope,
     wanted: Mapping[QuotaKey, float],
 ) -> Mapping[QuotaKey, float | None]:
+    """Applies the quota changes that `scope` plans, records them in `stored`, and returns them.
+
+    `wanted` are the source's quotas. A rate of None in the result means that the quota was removed.
+    """
     present = (await load_quotas(connection)).quotas
-    own = {
+    # A quota whose rate somebody else has changed since does not count as the link's.
+    set_by_link = {
         key: quota.bytes_per_second
         for quota in stored.quotas
         if present.get(key := quota_key_from_pb(quota)) == quota.bytes_per_second
     }
-    if changes := scope.quota_changes(wanted, present, own):
+    if changes := scope.quota_changes(wanted, present, set_by_link):
         await change_quotas(connection, changes)
         stored.ClearField("quotas")
         stored.quotas.extend(
-            quota_to_pb(key, rate) for key, rate in {**own, **changes}.items() if rate is not None
+            quota_to_pb(key, rate)
+            for key, rate in {**set_by_link, **changes}.items()
+            if rate is not None
         )
     return changes
 

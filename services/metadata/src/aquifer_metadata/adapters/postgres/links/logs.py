@@ -1,4 +1,12 @@
-"""Extends the logs of linked topics, and hands them over to the journal."""
+"""Extends the logs of linked topics, and hands them over to the journal at their promotion.
+
+A linked log consists only of remote segments, and its *extent* is the range of offsets that they
+hold. A promotion has two steps: the *seal* ends the copying and starts the topic's logs in the
+journal, and *opening* makes the topic writable.
+
+In the functions here, `name` is the link's name, and `origin` has the trace id and the time that
+the segment history records with a change.
+"""
 
 import uuid
 from collections.abc import Mapping, Sequence
@@ -123,11 +131,12 @@ async def raise_start(
     offset: int,
     origin: Mapping[str, Any],
 ) -> None:
-    """Raises the start of a log of this link.
+    """Raises a linked partition's log start offset to `offset`, unless it is that high already.
 
-    Raises `ConcurrentUpdateError` if the link does not copy the partition.
+    Raises:
+        ConcurrentUpdateError: The link does not copy the partition.
     """
-    # First, because the deletion of a topic takes its locks in this order.
+    # This comes before the lock on the topic, because a topic's deletion locks in the same order.
     await declare_starts(connection, [DeclaredStart(where.topic_id, where.partition, offset)])
     await _lock_topics(connection, name, [where])
     version = (await take_partition(connection, where, None)).version
@@ -145,13 +154,14 @@ async def finish_segments(
     updates: Sequence[RemoteLogSegmentMetadataUpdate],
     origin: Mapping[str, Any],
 ) -> None:
-    """Finishes the segments that continue different logs of this link.
+    """Marks copied segments as finished. Each must be the next segment of a different linked partition.
 
-    The number of statements does not depend on theirs.
+    Segments that are already finished are skipped. The usual case takes a fixed number of
+    statements, however many segments there are.
 
     Raises:
-        ConcurrentUpdateError: The link does not copy a partition, or a segment cannot be its next
-            one.
+        ConcurrentUpdateError: The link does not copy a partition, or a segment was rolled back or
+            does not continue its partition's log.
     """
     partitions = [update.segment_id.topic_id_partition for update in updates]
     await _lock_topics(connection, name, partitions)
@@ -166,7 +176,7 @@ async def finish_segments(
         (from_uuid(row.topic_id), row.partition, row.segment.segment_id): row.segment
         for row in found
     }
-    due = []
+    to_finish = []
     for update, extent in zip(updates, await _extents(connection, partitions), strict=True):
         where = update.segment_id.topic_id_partition
         row = rows.get((where.topic_id, where.partition, segment_uuid(update.segment_id)))
@@ -175,13 +185,14 @@ async def finish_segments(
         if row.state == _STARTED:
             segment = segment_from_row(where, row).with_update(update)
             _check_continues(segment, extent)
-            due.append((update, segment, extent.leader_epoch))
+            to_finish.append((update, segment, extent.leader_epoch))
     writes = [
-        {**finish_values(update), **origin, "leader_epoch": epoch} for update, _, epoch in due
+        {**finish_values(update), **origin, "leader_epoch": epoch} for update, _, epoch in to_finish
     ]
-    applied = {number for (number,) in await WRITE.rows(connection, statement_values(writes))}
-    for number, (update, segment, epoch) in enumerate(due):
-        if number not in applied:  # It overlaps segments below the log start.
+    applied_indexes = {index for (index,) in await WRITE.rows(connection, statement_values(writes))}
+    for index, (update, segment, epoch) in enumerate(to_finish):
+        # The bulk statement skips a segment that overlaps segments below the log start.
+        if index not in applied_indexes:
             partition = await take_partition(connection, segment.topic_id_partition, None)
             step = {"from_state": int(_STARTED), "reason": update.reason, **origin}
             step |= {"writer_leader_epoch": epoch, "version": partition.version}
@@ -191,7 +202,11 @@ async def finish_segments(
 async def _lock_topics(
     connection: AsyncConnection, name: str, partitions: Sequence[TopicIdPartition]
 ) -> None:
-    """Orders a change of some logs against the seal, and checks that the link still copies them."""
+    """Locks the partitions' topics, so that they cannot be sealed during this transaction.
+
+    Raises:
+        ConcurrentUpdateError: A topic is gone, is sealed, or does not belong to the link `name`.
+    """
     keys = list({to_uuid(where.topic_id) for where in partitions})
     rows = await connection.execute(_LOCK_TOPICS, {"topic_ids": keys})
     links = {(from_uuid(row.topic_id), row.name): link_of(row.configs) for row in rows}
@@ -204,6 +219,7 @@ async def _lock_topics(
 async def _extents(
     connection: AsyncConnection, partitions: Sequence[TopicIdPartition]
 ) -> list[SourceRange]:
+    """Returns each partition's extent. Raises `ConcurrentUpdateError` if a partition does not exist."""
     extents = await load_ranges(connection, [(one.topic_id, one.partition) for one in partitions])
     for where, extent in zip(partitions, extents, strict=True):
         if not extent.is_known:
@@ -212,11 +228,16 @@ async def _extents(
 
 
 def _check_continues(segment: RemoteLogSegmentMetadata, extent: SourceRange) -> None:
-    # A log that starts inside a batch gets the whole batch.
-    first = 0 if extent.start_offset == extent.end_offset else extent.end_offset
+    """Raises `ConcurrentUpdateError` unless `segment` can be the next segment of a log with this extent.
+
+    The segment must hold the log's next offset, and must begin with it unless the log is empty. Its
+    leader epochs must lie between the log's last epoch and the partition's current one.
+    """
+    # An empty log may start inside a batch. It gets the whole batch, which begins earlier.
+    lowest_start = 0 if extent.start_offset == extent.end_offset else extent.end_offset
     epochs = segment.segment_leader_epochs
     if not (
-        first <= segment.start_offset <= extent.end_offset <= segment.end_offset
+        lowest_start <= segment.start_offset <= extent.end_offset <= segment.end_offset
         and extent.last_epoch <= min(epochs) <= max(epochs) <= extent.leader_epoch
     ):
         raise ConcurrentUpdateError(
@@ -232,42 +253,45 @@ async def seal_topics(
     *,
     is_forced: bool,
 ) -> None:
-    """Starts the topics' logs in the journal after their segments, and adds the topics to the
-    link's promoted ones.
+    """Ends the copying of topics, and starts their logs in the journal where their segments end.
+
+    Group offsets beyond a log's end are moved back to it, and the partitions get homes. In
+    `stored`, which the caller must save, the topics become promoted and leave the list of fenced
+    topics.
 
     Raises:
-        ConcurrentUpdateError: A topic is not being copied, its logs have other bounds than
-            expected, or its protection is unknown.
+        ConcurrentUpdateError: A topic is not being copied, its logs have other bounds than `finals`
+            expects, or, unless `is_forced`, it is unknown whether the source protects it with ACLs.
     """
     connection = changes.connection
-    present = await _own_topics(changes, stored, [final.topic.topic_id for final in finals])
+    link_topics = await _own_topics(changes, stored, [final.topic.topic_id for final in finals])
     chooser = await ShardChooser.read(connection)
     for final in finals:
-        own = present.get(final.topic.topic_id)
-        if own is None or own.linked.is_sealed:
+        link_topic = link_topics.get(final.topic.topic_id)
+        if link_topic is None or link_topic.linked.is_sealed:
             raise ConcurrentUpdateError(f"{final.topic.name} is not being copied")
-        info, key = own.info, to_uuid(own.info.topic_id)
+        info, topic_uuid = link_topic.info, to_uuid(link_topic.info.topic_id)
         if protection_of(info.configs) is None and not is_forced:
             raise ConcurrentUpdateError(
                 f"the link's manager has not said whether the source protects {info.name}; finish the upgrade"
             )
-        sealed = str(own.linked._replace(is_sealed=True))
-        await _set_configs(changes, key, {**info.configs, LINKED: sealed})
-        partitions = [(key, partition.partition) for partition in info.partitions]
+        sealed_state = str(link_topic.linked._replace(is_sealed=True))
+        await _set_configs(changes, topic_uuid, {**info.configs, LINKED: sealed_state})
+        partitions = [(topic_uuid, partition.partition) for partition in info.partitions]
         await start_logs(connection, partitions, chooser.choose(len(partitions)))
-        logs = sorted(await connection.execute(_CONTINUE_EPOCHS, {"topic_id": key}))
+        logs = sorted(await connection.execute(_CONTINUE_EPOCHS, {"topic_id": topic_uuid}))
         bounds = [(start, end) for _, start, end in logs]
         expected = list(zip(final.start_offsets, final.end_offsets, strict=False))
         if expected and expected != bounds:
             raise ConcurrentUpdateError(
                 f"the segments of {info.name} do not have the offsets that were copied; see `aquifer status`"
             )
-        await connection.execute(_REWIND_GROUPS, {"topic_id": key, "topic": info.name})
-        await adopt_offsets(connection, key)
+        await connection.execute(_REWIND_GROUPS, {"topic_id": topic_uuid, "topic": info.name})
+        await adopt_offsets(connection, topic_uuid)
         await update_partitions(
             connection,
             [
-                ((key, partition.partition), homes.converted(partition))
+                ((topic_uuid, partition.partition), homes.converted(partition))
                 for partition in info.partitions
             ],
         )
@@ -275,16 +299,19 @@ async def seal_topics(
         entry.name: entry for entry in (*stored.promoted, *(final.topic for final in finals))
     }
     fenced = [name for name in stored.fenced if name not in promoted]
-    kept = pb.StoredLink(promoted=promoted.values(), fenced=fenced)
+    new_lists = pb.StoredLink(promoted=promoted.values(), fenced=fenced)
     stored.ClearField("promoted")
     stored.ClearField("fenced")
-    stored.MergeFrom(kept)
+    stored.MergeFrom(new_lists)
 
 
 async def open_topics(
     changes: ClusterTransaction, stored: pb.StoredLink, topic_ids: Sequence[str]
 ) -> None:
-    """Makes the sealed ones among these topics writable. They keep their protection."""
+    """Makes the link's sealed topics among `topic_ids` writable, by removing the config that links them.
+
+    A topic that the source protected with ACLs stays marked as protected.
+    """
     for info, linked in (await _own_topics(changes, stored, topic_ids)).values():
         if linked.is_sealed:
             configs = {
@@ -298,6 +325,7 @@ async def open_topics(
 async def _own_topics(
     changes: ClusterTransaction, stored: pb.StoredLink, topic_ids: Sequence[str]
 ) -> dict[str, OwnTopic]:
+    """Returns, by id, the topics among `topic_ids` that belong to the link."""
     keys = (to_uuid(KafkaUuid.parse(topic_id)) for topic_id in topic_ids)
     found = await load_topics(changes.connection, has_id_of(topic.c.topic_id, keys))
     return {str(info.topic_id): own for info in found if (own := own_topic(info, stored.link.name))}

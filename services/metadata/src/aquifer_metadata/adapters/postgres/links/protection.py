@@ -1,4 +1,8 @@
-"""Keeps the protection of linked topics."""
+"""Records which linked topics are protected.
+
+A *copy* is a linked topic. It is *protected* if the source restricts access to it with ACLs, and
+its config `PROTECTED` says whether that is so.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -33,7 +37,7 @@ Their link has read them without a login, and has copied no ACL.
 async def protect_copies(
     changes: ClusterTransaction, stored: pb.StoredLink, is_protected: Mapping[str, bool]
 ) -> None:
-    """Records the protection of the named topics that are copies of this link."""
+    """Records whether the source protects each topic, for the names that are copies of this link."""
     if names := [name for name in is_protected if "\0" not in name]:
         found = await load_topics(changes.connection, has_text_of(topic.c.name, names))
         own = (info for info in found if own_topic(info, stored.link.name))

@@ -1,4 +1,9 @@
-"""Reads and writes the rows of links."""
+"""Reads and writes the rows of links.
+
+The table `link` has each link's definition as a JSON document. The table `link_run` has the manager
+that runs the link, its last report, and the pending request for a promotion. A linked topic names
+its link in the config `LINKED`.
+"""
 
 from typing import Any, Final, NamedTuple
 
@@ -80,8 +85,10 @@ async def _load(
 
 
 async def save_link(connection: AsyncConnection, stored: pb.StoredLink) -> None:
-    """Writes a link. Call it under the cluster's lock, and raise the version, so that its manager
-    and the manifest follow.
+    """Inserts or replaces a link's row.
+
+    Call it under the cluster's lock, and raise the cluster's version, so that the link's manager
+    and the cluster manifest pick up the change.
     """
     document = json_format.MessageToDict(stored, preserving_proto_field_name=True)
     statement = insert(link).values(name=stored.link.name, document=document)
@@ -106,7 +113,10 @@ async def load_promotion(connection: AsyncConnection, name: str) -> pb.Promotion
 async def list_topics(
     connection: AsyncConnection, link_name: str = ""
 ) -> dict[str, list[pb.LinkedTopic]]:
-    """Lists the topics of one link or of all, by the name of their link, each sorted by name."""
+    """Returns the linked topics, sorted by name and grouped by the name of their link.
+
+    With `link_name`, it reads only the topics of that link.
+    """
     state = topic.c.configs[LINKED].astext
     is_protected = topic.c.configs[PROTECTED].astext != "false"
     query = select(
@@ -116,7 +126,7 @@ async def list_topics(
         _PARTITIONS.label("partitions"),
         is_protected.label("is_protected"),
     ).where(IS_LINKED)
-    if link_name and "\0" not in link_name:
+    if link_name and "\0" not in link_name:  # PostgreSQL rejects text that contains NUL.
         query = query.where(func.split_part(state, ",", 1) == link_name)
     found: dict[str, list[pb.LinkedTopic]] = {}
     for row in await Query(_LinkedTopicRow, query.order_by(topic.c.name)).rows(connection):
@@ -136,6 +146,6 @@ async def list_topics(
 
 
 def own_topic(info: TopicInfo, name: str) -> OwnTopic | None:
-    """Returns a topic with its state if it belongs to the link of this name."""
+    """Returns the topic with its link state if it belongs to the link `name`, and otherwise None."""
     linked = link_of(info.configs)
     return OwnTopic(info, linked) if linked and linked.link == name else None
