@@ -44,6 +44,7 @@ class KafkaUuid:
         """A random id. As in Kafka, it never starts with a dash, which tools would parse as a flag."""
         while True:
             raw = bytearray(os.urandom(_UUID_BYTES))
+            # The version and variant bits of a random (version 4) UUID.
             raw[6] = (raw[6] & 0x0F) | 0x40
             raw[8] = (raw[8] & 0x3F) | 0x80
             made = cls(bytes(raw))
@@ -98,7 +99,10 @@ _shared_uuid = lru_cache(maxsize=1 << 12)(KafkaUuid)
 
 @lru_cache(maxsize=1 << 15)
 def shared_partition(topic_id: bytes, topic: str, partition: int) -> TopicIdPartition:
-    """One object for each partition that is named for every batch. The length of `topic` must be checked."""
+    """Returns a cached `TopicIdPartition`, for code that names a partition for every batch.
+
+    The caller must have checked the length of `topic`.
+    """
     return TopicIdPartition(_shared_uuid(topic_id), topic, partition)
 
 

@@ -58,14 +58,14 @@ def to_positive(value: int) -> int:
 def murmur2(data: bytes) -> int:
     """Return Kafka's `Utils.murmur2`, a signed 32-bit number."""
     result = _MURMUR2_SEED ^ len(data)
-    whole = len(data) & ~3
-    for (word,) in struct.iter_unpack("<I", data[:whole]):
+    whole_words_bytes = len(data) & ~3
+    for (word,) in struct.iter_unpack("<I", data[:whole_words_bytes]):
         mixed = (word * _MURMUR2_M) & _MASK_32
         mixed ^= mixed >> 24
         mixed = (mixed * _MURMUR2_M) & _MASK_32
         result = ((result * _MURMUR2_M) & _MASK_32) ^ mixed
-    if whole < len(data):
-        result ^= int.from_bytes(data[whole:], "little")
+    if whole_words_bytes < len(data):
+        result ^= int.from_bytes(data[whole_words_bytes:], "little")
         result = (result * _MURMUR2_M) & _MASK_32
     result ^= result >> 13
     result = (result * _MURMUR2_M) & _MASK_32
@@ -82,10 +82,9 @@ def metadata_partition(topic: str, partition: int, partition_count: int) -> int:
 
 
 def kafka_metadata_partition(topic_id: KafkaUuid, partition: int, partition_count: int) -> int:
-    """Return the partition of `__remote_log_metadata` that a shipped broker uses (Kafka's
-    RemoteLogMetadataTopicPartitioner).
+    """Return the partition of `__remote_log_metadata` that Apache Kafka uses for a user partition.
 
-    Source: `RemoteLogMetadataTopicPartitioner`; the topic's name is not part of it.
+    Source: Kafka's `RemoteLogMetadataTopicPartitioner`. The topic's name is not part of the hash.
     """
     most, least = struct.unpack(">qq", topic_id.raw)
     hashed = java_objects_hash(java_long_hash(least), java_long_hash(most), partition)

@@ -3,6 +3,10 @@
 The reader preallocates arrays by their declared length, and a failed allocation aborts the process:
 a 40-byte request would suffice. It also rejects unknown tagged fields, which receivers must ignore
 (KIP-482), and unknown error codes.
+
+Each of kio's schema classes is compiled into a *shape*, whose `skip` function takes the position of
+a field and returns the position after it. Skipping a whole message is a *walk*, which counts its
+elements and collects the *edits* that make it acceptable to the reader.
 """
 
 import dataclasses
@@ -54,10 +58,11 @@ class Walk:
     """What one pass over a message has found.
 
     Attributes:
-        error_codes: those that the reader knows; if empty, all pass.
-        elements: items of arrays, and tagged fields.
-        data_bytes: in fields of the types records and bytes.
-        edits: remove the unknown tagged fields, and replace the unknown error codes.
+        error_codes: the error codes that the reader knows; if empty, all pass.
+        elements: the number of array items and tagged fields.
+        data_bytes: the size of the fields of the types records and bytes.
+        edits: replacements that remove the unknown tagged fields and replace the unknown error
+            codes.
     """
 
     __slots__ = ("_max_elements", "data_bytes", "edits", "elements", "error_codes")
@@ -94,16 +99,20 @@ class _Shape(NamedTuple):
 
 @functools.cache
 def array_check(schema: type[Any]) -> Callable[[memoryview, int], int]:
-    """The check of a message that is embedded in a request, from its position. It raises as `request_walk`."""
+    """Returns a function that checks a message embedded in a request, and returns where it ends.
+
+    The function takes a buffer and the message's position, and raises the errors of `request_walk`.
+    """
     skip = _entity(schema).skip
     return lambda buffer, position: skip(buffer, position, Walk(REQUEST_ELEMENTS.most))
 
 
 def request_walk(schema: type[Any]) -> Callable[[memoryview, int], Walk]:
-    """The check of one kind of request, given its frame and the most elements that it may have.
+    """Returns a function that checks one kind of request, and returns what the walk has found.
 
-    It raises `ArrayTooLongError`, `ValueError` for a tagged field of the wrong size, or `IndexError`
-    and `struct.error` where the bytes end too early.
+    The function takes the request's frame and the most elements that it may have. It raises
+    `ArrayTooLongError`, `ValueError` for a tagged field of the wrong size, or `IndexError` and
+    `struct.error` where the bytes end too early.
     """
     # The header's client id is never a compact string, and headers have no known tags.
     header = [_Shape(_skip_string, 2, None), *([_tags({})] if schema.__flexible__ else [])]
@@ -121,9 +130,10 @@ def request_walk(schema: type[Any]) -> Callable[[memoryview, int], Walk]:
 def readable_response(
     schema: Any, body: bytes, position: int, error_codes: Collection[int]
 ) -> bytes:
-    """Returns a response as the reader accepts it, with its fields still from `position` on.
+    """Returns a response without unknown tagged fields, and with -1 for codes not in `error_codes`.
 
-    It raises as `request_walk`.
+    The response's fields begin at `position`, both in `body` and in the result. A malformed
+    response raises the errors that `request_walk` lists.
     """
     walk, view = Walk(len(body), error_codes), memoryview(body)
     if _response(schema)(view, position, walk) > len(body):
@@ -149,6 +159,7 @@ def _entity(schema: type[Any]) -> _Shape:
 
 
 def _fields(schema: type[Any]) -> list[_Shape]:
+    """Returns the shapes of a schema's fields in wire order; all tagged fields are one last shape."""
     flexible: bool = schema.__flexible__
     hints = typing.get_type_hints(schema)
     shapes: list[_Shape] = []
@@ -163,6 +174,10 @@ def _fields(schema: type[Any]) -> list[_Shape]:
 
 
 def _field(kafka_type: str | None, hint: Any, flexible: bool) -> _Shape:
+    """Returns the shape of one field: an array, a scalar, or a struct that may be nullable.
+
+    `kafka_type` is None for a struct and for an array of structs.
+    """
     inner = without_none(hint)
     if typing.get_origin(inner) is tuple:
         (item, _) = typing.get_args(inner)
@@ -174,9 +189,13 @@ def _field(kafka_type: str | None, hint: Any, flexible: bool) -> _Shape:
 
 
 def _tags(known: Mapping[int, Skip]) -> _Shape:
-    """A section of tagged fields. Of a repeated tag the last one is kept."""
+    """Returns the shape of a section of tagged fields, given a skip function for each known tag.
+
+    Of a repeated tag, the last one is kept.
+    """
 
     def skip_tags(buffer: memoryview, start: int, walk: Walk) -> int:
+        """Skips the section, and adds an edit that rewrites it if a field is dropped or edited."""
         if buffer[start] == 0:
             return start + 1
         count, position = _unsigned(buffer, start)
@@ -187,6 +206,7 @@ def _tags(known: Mapping[int, Skip]) -> _Shape:
             tag, position = _unsigned(buffer, position)
             size, position = _unsigned(buffer, position)
             if tag in known:
+                # Edits within a field change its size, so they are applied here, apart from the rest.
                 walk.edits = []
                 # Otherwise the reader would continue at a position that was never checked.
                 if known[tag](buffer, position, walk) != position + size:
@@ -204,6 +224,7 @@ def _tags(known: Mapping[int, Skip]) -> _Shape:
 
 
 def _edited(buffer: memoryview, start: int, end: int, edits: Sequence[_Edit]) -> bytes:
+    """Returns the bytes from `start` to `end` with the edits applied, which must be in order."""
     edited = bytearray()
     for edit_start, edit_end, replacement in edits:
         edited += buffer[start:edit_start]
@@ -222,9 +243,11 @@ def _nullable(entity: _Shape) -> _Shape:
 
 
 def _scalar(kafka_type: str, flexible: bool) -> _Shape:
+    """Returns the shape of a primitive type: fixed-size, error code, string, or else bytes."""
     if (fixed_bytes := _FIXED_BYTES.get(kafka_type)) is not None:
         return _fixed(fixed_bytes)
     if kafka_type == "error_code":
+        # It is not declared as fixed-size, because such fields are skipped without being read.
         return _Shape(_skip_error_code, 2, None)
     if kafka_type == "string":
         return _Shape(_skip_compact_string, 1, None) if flexible else _Shape(_skip_string, 2, None)
@@ -236,12 +259,13 @@ def _fixed(size_bytes: int) -> _Shape:
 
 
 def _array(element: _Shape, flexible: bool) -> _Shape:
+    """Returns the shape of an array, which refuses a count that the remaining bytes cannot hold."""
     skip, min_bytes, fixed_bytes = element
 
     def skip_array(buffer: memoryview, position: int, walk: Walk) -> int:
         if flexible:
             count, position = _unsigned(buffer, position)
-            count -= 1
+            count -= 1  # A compact array stores its length plus one, and 0 for null.
         else:
             (count,) = _INT32(buffer, position)
             position += 4
@@ -262,22 +286,26 @@ def _array(element: _Shape, flexible: bool) -> _Shape:
 
 
 def _sequence(shapes: Sequence[_Shape]) -> _Shape:
-    """Skips fields in order, merging adjacent fixed-size ones into one step."""
+    """Returns the shape of consecutive fields.
+
+    Each step skips any number of adjacent fixed-size fields at once, and then one variable-size
+    field.
+    """
     steps: list[tuple[int, Skip]] = []
-    run_bytes = 0
+    pending_fixed_bytes = 0
     for shape in shapes:
         if shape.fixed_bytes is not None:
-            run_bytes += shape.fixed_bytes
+            pending_fixed_bytes += shape.fixed_bytes
         else:
-            steps.append((run_bytes, shape.skip))
-            run_bytes = 0
+            steps.append((pending_fixed_bytes, shape.skip))
+            pending_fixed_bytes = 0
     if not steps:
-        return _fixed(run_bytes)
+        return _fixed(pending_fixed_bytes)
 
     def skip_all(buffer: memoryview, position: int, walk: Walk) -> int:
-        for step_bytes, skip in steps:
-            position = skip(buffer, position + step_bytes, walk)
-        return position + run_bytes
+        for fixed_bytes_before, skip in steps:
+            position = skip(buffer, position + fixed_bytes_before, walk)
+        return position + pending_fixed_bytes
 
     return _Shape(skip_all, sum(shape.min_bytes for shape in shapes), None)
 

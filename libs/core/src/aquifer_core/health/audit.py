@@ -68,12 +68,17 @@ class Unaccounted(NamedTuple):
 
 
 def audit_offsets(evidence: OffsetEvidence) -> Unaccounted:
-    """Finds the offsets that nothing holds. It takes time linear in the segments, if they are in order."""
-    accepted = [gap.offsets for gap in evidence.gaps if gap.accepted]
-    reported = [gap.offsets for gap in evidence.gaps if not gap.accepted]
-    holes = without([evidence.tiered], _in_lineage(evidence))
+    """Returns the offsets that should be in a segment or in the journal, but are not.
+
+    Recorded gaps count as lost until an operator accepts them. It takes time linear in the number
+    of segments, if they are in order.
+    """
+    accepted_gaps = [gap.offsets for gap in evidence.gaps if gap.accepted]
+    unaccepted_gaps = [gap.offsets for gap in evidence.gaps if not gap.accepted]
+    not_in_segments = without([evidence.tiered], _in_lineage(evidence))
     return Unaccounted(
-        without([*holes, *reported], accepted), without([evidence.journaled], evidence.chunks)
+        without([*not_in_segments, *unaccepted_gaps], accepted_gaps),
+        without([evidence.journaled], evidence.chunks),
     )
 
 
@@ -90,16 +95,18 @@ def accept_command(
 
 
 def _in_lineage(evidence: OffsetEvidence) -> Iterator[range]:
-    """Yields the segments' offsets that lie within the leader's lineage.
+    """Yields the segments' offsets that lie within the leader's lineage; all if there is no lineage.
 
-    Readers find a segment by leader epoch and offset, so one that an unclean election gave up holds nothing for them.
+    Readers find a segment by leader epoch and offset, so a segment that an unclean election gave up
+    holds nothing for them.
     """
+    # Each epoch ends where the next begins. A sentinel ends the last one with the tiered offsets.
     borders = pairwise([*evidence.lineage, (-1, evidence.tiered.stop)])
-    spans = {epoch: (start, end) for (epoch, start), (_, end) in borders}
+    offsets_by_epoch = {epoch: (start, end) for (epoch, start), (_, end) in borders}
     for epoch, offsets in evidence.segments:
-        if not spans:
+        if not offsets_by_epoch:
             yield offsets
-        elif span := spans.get(epoch):
+        elif span := offsets_by_epoch.get(epoch):
             yield range(max(offsets.start, span[0]), min(offsets.stop, span[1]))
 
 

@@ -1,9 +1,12 @@
-"""Detects records that a log has lost at its start or end, by comparing its bounds with those of
-the last audit.
+"""Detects records that a log has lost at its start or end, by comparison with the last audit.
 
-Code that deletes records on purpose first declares the new log start. The audit needs no knowledge
-of the other code that moves a start or an end: any start above the declared one, and any end below
-one that it has seen, is a loss.
+Code that deletes records on purpose first *declares* the new log start. The audit needs no
+knowledge of the other code that moves a start or an end: any start above the declared one, and any
+end below one that it has seen, is a loss. A loss at the start is a *rise*, and one at the end a
+*fall*.
+
+`known` holds the bounds and losses from the last audit, and `seen` the leader's latest report. A
+*gap* is a loss that is already recorded elsewhere, and that an operator may have accepted.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,7 +24,11 @@ _KEPT_FALLS: Final = 8
 
 
 class Basis(StrEnum):
-    """Whether every legitimate rise of the start is known."""
+    """Whether every legitimate rise of the start is known.
+
+    It is with DECLARED. RESTORED bounds come from the cluster manifest, and lack later
+    declarations.
+    """
 
     DECLARED = "declared"
     UNKNOWN = "unknown"
@@ -127,66 +134,81 @@ def compared(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
 
 
 def _with_end(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
-    """Updates the known end, and records a loss if it fell.
+    """Returns the known bounds with the end updated, and with a loss if the end fell.
 
     Every later leader begins at or after a high watermark, so its lineage shows a fall even after
-    producers have passed it.
+    producers have written past the old end. An earlier fall is dropped once its records are back.
     """
-    back = [loss for loss in known.losses if loss.move in _FALLS and _is_back(loss, seen)]
-    losses = [loss for loss in known.losses if loss not in back]
-    start = max([known.start_offset, *(loss.log_start_offset for loss in back)])
-    kept, epoch, divergence = seen.end_of(known.leader_epoch), known.leader_epoch, known.divergence
+    undone_falls = [loss for loss in known.losses if loss.move in _FALLS and _is_back(loss, seen)]
+    losses = [loss for loss in known.losses if loss not in undone_falls]
+    start = max([known.start_offset, *(loss.log_start_offset for loss in undone_falls)])
+    surviving_end, lost_epoch, divergence = (
+        seen.end_of(known.leader_epoch),
+        known.leader_epoch,
+        known.divergence,
+    )
     if divergence:
         end_offset = seen.end_of(divergence.leader_epoch)
         is_exact = seen.reaches_back_to(divergence.leader_epoch)
         if is_exact and divergence.end_offset < min(end_offset, known.end_offset):
-            # A disk from before that fall has returned, in place of the records since. No lineage
-            # shows when those are back.
-            kept, epoch = divergence.end_offset, -1
+            # A disk from before the last fall has returned, and displaced the records written
+            # since. No lineage can show when those records are back, hence the epoch -1.
+            surviving_end, lost_epoch = divergence.end_offset, -1
         divergence = divergence._replace(end_offset=end_offset)
     # A declared start was committed too, even if no audit has seen the log since.
-    reached = max(known.end_offset, start) if seen.end_offset < start else known.end_offset
-    if without([range(kept, reached)], (gap.offsets for gap in seen.gaps)):
+    committed_end = max(known.end_offset, start) if seen.end_offset < start else known.end_offset
+    if without([range(surviving_end, committed_end)], (gap.offsets for gap in seen.gaps)):
         move = Move.END_FELL_BY_ELECTION if seen.allows_unclean_election else Move.END_FELL
         if len(falls := [loss for loss in losses if loss.move in _FALLS]) >= _KEPT_FALLS:
+            # At the limit, the new fall replaces the most recent one.
             losses.remove(falls[-1])
-        losses.append(Loss(move, kept, reached, epoch, start))
+        losses.append(Loss(move, surviving_end, committed_end, lost_epoch, start))
         if known.leader_epoch < seen.leader_epoch:
             divergence = Divergence(known.leader_epoch, seen.end_of(known.leader_epoch))
-        if kept < start:
+        if surviving_end < start:
+            # The log fell below its declared start, so new records can take offsets below it.
             start = min(start, seen.start_offset)
-    if kept < reached or seen.high_watermark > known.end_offset:
+    if surviving_end < committed_end or seen.high_watermark > known.end_offset:
         known = known._replace(end_offset=seen.high_watermark, leader_epoch=seen.leader_epoch)
     return known._replace(start_offset=start, losses=tuple(losses), divergence=divergence)
 
 
 def _is_back(fall: Loss, seen: SeenBounds) -> bool:
-    """Whether the log has the last lost offset again, from the leader that wrote it then."""
+    """Whether the log again has a fall's last lost offset, from the leader epoch that wrote it."""
     has_leader = seen.reaches_back_to(fall.leader_epoch)
     return has_leader and seen.start_offset < fall.end_offset <= seen.end_of(fall.leader_epoch)
 
 
 def _with_start(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
-    ended = {Move.START_ROSE} | (
+    """Returns the known bounds with the start updated, and with a loss if it rose undeclared.
+
+    A rise is found anew in every audit until an operator accepts it. If not all declarations are
+    known, the highest start of all replicas becomes the declared start. A rise after a rebuild is
+    then reported only for as long as expiration is paused.
+    """
+    dropped_moves = {Move.START_ROSE} | (
         set() if seen.is_expiration_paused else {Move.START_ROSE_IN_REBUILD}
     )
-    losses = [loss for loss in known.losses if loss.move not in ended]
+    losses = [loss for loss in known.losses if loss.move not in dropped_moves]
     start, basis = known.start_offset, known.basis
-    accepted = (gap.offsets for gap in seen.gaps if gap.accepted)
-    risen = without([range(start, seen.start_offset)], accepted)
+    accepted_gaps = (gap.offsets for gap in seen.gaps if gap.accepted)
+    undeclared_rise = without([range(start, seen.start_offset)], accepted_gaps)
     if basis is Basis.DECLARED or any(loss.move is Move.START_ROSE for loss in known.losses):
-        start = risen[0].start if risen else max(start, seen.start_offset)
-        if risen:
-            losses.append(Loss(Move.START_ROSE, start, risen[-1].stop))
+        start = undeclared_rise[0].start if undeclared_rise else max(start, seen.start_offset)
+        if undeclared_rise:
+            losses.append(Loss(Move.START_ROSE, start, undeclared_rise[-1].stop))
     elif seen.highest_start_offset is not None:
-        if risen and basis is Basis.RESTORED and seen.is_expiration_paused:
-            losses.append(Loss(Move.START_ROSE_IN_REBUILD, risen[0].start, risen[-1].stop))
+        if undeclared_rise and basis is Basis.RESTORED and seen.is_expiration_paused:
+            losses.append(
+                Loss(Move.START_ROSE_IN_REBUILD, undeclared_rise[0].start, undeclared_rise[-1].stop)
+            )
         # Each replica applies retention by itself, and any of them may lead next.
         start, basis = max(start, seen.highest_start_offset), Basis.DECLARED
     return known._replace(start_offset=start, basis=basis, losses=tuple(losses))
 
 
 def _finding(where: TopicIdPartition, loss: Loss) -> Finding:
+    """Describes a loss, with its remedy. A loss that may be legitimate is only a warning."""
     name = f"{where.topic}-{where.partition}"
     offsets = offsets_text(range(loss.start_offset, loss.end_offset))
     remedy = (

@@ -1,6 +1,8 @@
-"""What a broker offers its clients, as it states in its registration, and what it lacks of others' offers.
+"""What a broker offers its clients, and which of other brokers' offers it lacks.
 
-An offer holds only what a client of the listener sees or sends in the clear, and nothing that depends on a password.
+An *offer* is a property of a listener on which clients may rely, such as its protocol or a SASL
+mechanism. A broker states its offers in its registration. An offer holds only what a client of the
+listener sees or sends in the clear, and nothing that depends on a password.
 """
 
 from collections.abc import Collection, Iterable
@@ -19,7 +21,7 @@ ESTABLISHED_FEATURE: Final = "established"
 class Kind(StrEnum):
     """The kinds of offers, each with a clause for a broker that lacks one.
 
-    Without an offer of the first two, the listener's others mean nothing.
+    If a broker lacks the LISTENER or its PROTOCOL, that listener's other offers mean nothing.
     """
 
     lack: str
@@ -63,13 +65,19 @@ class Offer(NamedTuple):
 
 
 def is_established(broker: BrokerInfo) -> bool:
-    """Whether new brokers are compared with this one."""
-    is_judged = ClusterLevel.known(broker.level).states_offers
-    return broker.alive and (ESTABLISHED_FEATURE in broker.features or not is_judged)
+    """Whether new brokers are compared with this one.
+
+    A live broker of a release that states no offers always counts as established.
+    """
+    states_offers = ClusterLevel.known(broker.level).states_offers
+    return broker.alive and (ESTABLISHED_FEATURE in broker.features or not states_offers)
 
 
 def offers_of(broker: BrokerInfo) -> set[Offer]:
-    """Returns a broker's offers, without the kinds of later releases. Its endpoints state its listeners."""
+    """Returns a broker's offers: a LISTENER for each client endpoint, and those in its features.
+
+    Kinds of offer that only a later release knows are left out.
+    """
     names = {endpoint.listener for endpoint in broker.endpoints} - {INTER_BROKER_ENDPOINT}
     offers = {Offer(name, Kind.LISTENER) for name in names}
     for text in broker.feature_values(OFFERS):
@@ -89,11 +97,14 @@ def common_offers(brokers: Collection[BrokerInfo]) -> set[Offer]:
 
 
 def lacks(missing: Iterable[Offer]) -> list[str]:
-    """Returns a clause for each missing offer that does not follow from another."""
-    clauses, explained = [], set()
+    """Returns a clause that describes each missing offer.
+
+    If a listener or its protocol is missing, that listener's further offers get no clause.
+    """
+    clauses, unusable_listeners = [], set()
     for listener, kind, value in sorted(missing, key=lambda offer: (_RANKS[offer.kind], offer)):
-        if listener not in explained:
+        if listener not in unusable_listeners:
             clauses.append(kind.lack.format(listener=listener, value=value))
         if kind in (Kind.LISTENER, Kind.PROTOCOL):
-            explained.add(listener)
+            unusable_listeners.add(listener)
     return clauses

@@ -58,15 +58,23 @@ class Replica(NamedTuple):
 def replica_at(
     replicas: Iterable[Replica], service: str, address: str, resolved: Set[str], host: str = ""
 ) -> Replica | None:
-    """Finds the replica that a caller on `host` means by an address, which DNS has `resolved`.
+    """Returns the replica of a service that a caller on `host` means by `address`, or None.
 
-    The name of a container ends with it, so a name without addresses is taken for that of a replica that is gone.
+    `resolved` holds the addresses that DNS gives for `address`. A container's name disappears with
+    the container, so a name that does not resolve is taken for that of a replica that is gone.
+
+    Of several matches, one on the caller's host is preferred, then one that is running, then the
+    one that reported last. Several running matches on other hosts are ambiguous, and give None.
     """
-    own = [replica for replica in replicas if replica.service == service]
-    found = [replica for replica in own if {address, *resolved}.intersection(replica.addresses)]
-    if not found and not resolved:
-        found = [replica for replica in own if replica.is_gone and not replica.is_replaced]
-    found.sort(key=lambda replica: (replica.host != host, replica.is_gone, replica.reported_ago_ms))
-    if found[1:] and found[0].host != host and not found[1].is_gone:
+    of_service = [replica for replica in replicas if replica.service == service]
+    matches = [
+        replica for replica in of_service if {address, *resolved}.intersection(replica.addresses)
+    ]
+    if not matches and not resolved:
+        matches = [replica for replica in of_service if replica.is_gone and not replica.is_replaced]
+    matches.sort(
+        key=lambda replica: (replica.host != host, replica.is_gone, replica.reported_ago_ms)
+    )
+    if matches[1:] and matches[0].host != host and not matches[1].is_gone:
         return None  # A forwarded port on the loopback may lead to any of them.
-    return next(iter(found), None)
+    return next(iter(matches), None)

@@ -36,7 +36,7 @@ class Commit(NamedTuple):
     Attributes:
         has_predecessor: The producer's previous batch had no result yet. An idempotent batch must
             then continue the sequence.
-        predecessor: Encoded coordinates of that batch.
+        predecessor: The encoded coordinates (place in a WAL file) of that previous batch.
         log_append_time: The coordinator's clock gives the timestamp.
         is_last_try: The sender will not wait for a predecessor any longer.
     """

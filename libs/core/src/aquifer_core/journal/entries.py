@@ -95,7 +95,7 @@ class Marker(NamedTuple):
         return EndTxnMarker(control_type=kind, coordinator_epoch=self.coordinator_epoch)
 
     def batch(self) -> RecordBatch:
-        """The control batch that consumers receive; the same bytes wherever it is generated."""
+        """Returns the control batch that consumers receive. Every process generates the same bytes."""
         data = bytearray(
             encode_end_txn_batch(
                 self.record,
@@ -194,13 +194,14 @@ def decode_floor(entry: bytes) -> int:
 
 
 def split_entries(data: bytes, prefix_bytes: int = 0) -> Iterator[bytes]:
-    """The entries in a concatenation, each with the prefix that precedes it there.
+    """Yields the entries of a concatenation, each with the `prefix_bytes` bytes that precede it.
 
     Raises:
         CorruptDataError: An entry is incomplete, or of an unknown kind.
     """
     start = 0
     while start < len(data):
+        # A truncated prefix or an unknown kind gives an `end` past the data, and so the error.
         kind = data[min(start + prefix_bytes, len(data) - 1)]
         end = start + prefix_bytes + _SIZES.get(kind, len(data) + 1)
         if end > len(data):

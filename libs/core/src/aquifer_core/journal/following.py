@@ -66,15 +66,15 @@ def encode_positions(positions: Iterable[Position]) -> bytes:
 
 
 def decode_positions(data: bytes) -> list[Position]:
-    """Inverts `encode_positions`; raises `InvalidRequestError`."""
+    """Unpacks the positions of a `FollowLogs` request; raises `InvalidRequestError` for a wrong size."""
     if len(data) % _POSITION.size:
         raise InvalidRequestError(
             f"positions take {_POSITION.size} bytes each; got {len(data)} bytes"
         )
-    position = from_fields(Position)
+    make_position = from_fields(Position)
     return [
-        position((key, offset, version, _bounds(packed) if has_bounds else None))
-        for key, offset, version, has_bounds, packed in _POSITION.iter_unpack(data)
+        make_position((key, offset, version, _bounds(packed_bounds) if has_bounds else None))
+        for key, offset, version, has_bounds, packed_bounds in _POSITION.iter_unpack(data)
     ]
 
 
@@ -91,13 +91,15 @@ def encode_updates(updates: Iterable[Update]) -> bytes:
 
 
 def decode_updates(data: bytes) -> list[Update]:
-    """Inverts `encode_updates`."""
-    updates, end, update = [], 0, from_fields(Update)
+    """Unpacks the updates of a `FollowLogs` response, each a fixed header and then its entries."""
+    updates, end, make_update = [], 0, from_fields(Update)
     while end < len(data):
-        key, version, end_offset, size_bytes, packed = _UPDATE.unpack_from(data, end)
+        key, version, end_offset, size_bytes, packed_bounds = _UPDATE.unpack_from(data, end)
         start = end + _UPDATE.size
         end = start + size_bytes
-        updates.append(update((key, version, _bounds(packed), end_offset, data[start:end])))
+        updates.append(
+            make_update((key, version, _bounds(packed_bounds), end_offset, data[start:end]))
+        )
     return updates
 
 

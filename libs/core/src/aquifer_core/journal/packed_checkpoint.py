@@ -1,4 +1,10 @@
-"""The logs and chunks of a checkpoint as one string of bytes, which costs a fraction of a protobuf message for each."""
+"""The logs and chunks of a checkpoint as one string of bytes, which costs a fraction of a protobuf
+message for each.
+
+The string is a sequence of *items*, each a header and a body. An item is a *whole* log with all its
+producers, an *amended* log with only the producers that changed, or a *chunk* of a partition's
+journal entries. The string is sent in *pieces*, which may end within an item.
+"""
 
 import struct
 from collections.abc import Iterator
@@ -17,7 +23,10 @@ _PIECE_BYTES: Final = 256 << 10
 
 
 def pack_checkpoint(checkpoint: Checkpoint) -> Iterator[bytes]:
-    """Yields at least one piece. A piece fits a message, and takes milliseconds to encode."""
+    """Yields the packed checkpoint in at least one piece.
+
+    A piece fits a message, and takes milliseconds to encode.
+    """
     buffer = bytearray()
     for header, data in _items(checkpoint):
         buffer += header
@@ -29,6 +38,7 @@ def pack_checkpoint(checkpoint: Checkpoint) -> Iterator[bytes]:
 
 
 def _items(checkpoint: Checkpoint) -> Iterator[tuple[bytes, bytes]]:
+    """Yields the header and the body of each item: whole logs, amended logs, and then chunks."""
     for kind, logs in ((_WHOLE, checkpoint.logs), (_AMENDED, checkpoint.amended)):
         for key, bounds, end_offset, producers in logs:
             if len(key) != KEY_BYTES:
@@ -73,17 +83,18 @@ class CheckpointUnpacker:
             if (kind := data[start]) > _CHUNK:
                 raise InvalidRequestError(f"a checkpoint has an item of the unknown kind {kind}")
             header = _CHUNK_HEADER if kind == _CHUNK else _LOG_HEADER
-            if (body := start + header.size) > len(data):
+            if (body_at := start + header.size) > len(data):
                 break
             _, key, *numbers, size_bytes = header.unpack_from(data, start)
-            if body + size_bytes > len(data):
+            if body_at + size_bytes > len(data):
                 break
-            start = body + size_bytes
-            last = bytes(data[body:start])
+            start = body_at + size_bytes
+            item_body = bytes(data[body_at:start])
             if kind == _CHUNK:
-                self.chunks.append(Chunk._make((key, *numbers, last)))
+                self.chunks.append(Chunk._make((key, *numbers, item_body)))
             else:
+                # A log's numbers are the fields of its `Bounds`, and then its end offset.
                 end_offset = numbers.pop()
                 logs = self.logs if kind == _WHOLE else self.amended
-                logs.append(StoredLog(key, Bounds._make(numbers), end_offset, last))
+                logs.append(StoredLog(key, Bounds._make(numbers), end_offset, item_body))
         del data[:start]

@@ -1,4 +1,9 @@
-"""The entries of a producer snapshot as packed rows, for code that must not create an object for each."""
+"""The entries of a producer snapshot as packed rows, for code that must not create an object for each.
+
+A producer's *own row* is Kafka's entry for it. *Supplementary rows* may precede it, which hold an
+earlier batch or the outcome of its open transaction. They have the same layout, with their *kind*
+(`EARLIER_BATCH`, `COMMITTED` or `ABORTED`) in place of the coordinator epoch.
+"""
 
 import struct
 from collections.abc import Iterable, Iterator
@@ -45,17 +50,19 @@ def rows_of(snapshot: Buffer) -> memoryview:
 
 
 def snapshot_of(rows: Iterable[Buffer]) -> bytes:
-    """Returns the snapshot that holds these runs of rows."""
+    """Returns the snapshot that holds these rows. Each buffer may hold any number of rows."""
     joined = b"".join(rows)
     body = (len(joined) // ROW_BYTES).to_bytes(4) + joined
     return _VERSION.to_bytes(2) + crc32c(body).to_bytes(4) + body
 
 
 def join_snapshots(snapshots: Iterable[bytes]) -> bytes:
-    """Returns one snapshot with the rows of all, skipping empty bytes. Every reader takes a producer's last entry.
+    """Returns one snapshot with the rows of all snapshots, skipping any that is `b""`.
+
+    A producer may then occur several times; every reader uses its last entry.
 
     Raises:
-        CorruptIndexError: One of them is corrupt.
+        CorruptIndexError: One of the snapshots is corrupt.
     """
     return snapshot_of([rows_of(snapshot) for snapshot in snapshots if snapshot])
 
@@ -69,10 +76,11 @@ def split_producers(snapshot: bytes) -> Iterator[tuple[int, bytes, int, int]]:
     start = end = _HEADER.size
     for producer_id, timestamp_ms, kind, first_offset in SUMMARY.iter_unpack(rows_of(snapshot)):
         end += ROW_BYTES
-        if not (
-            ABORTED <= kind <= EARLIER_BATCH
-            and snapshot.startswith(snapshot[start : start + _ID_BYTES], end)
-        ):
+        # A supplementary row has one of the three kinds, and the next row has its producer id.
+        is_supplementary = ABORTED <= kind <= EARLIER_BATCH and snapshot.startswith(
+            snapshot[start : start + _ID_BYTES], end
+        )
+        if not is_supplementary:
             yield producer_id, snapshot[start:end], timestamp_ms, first_offset
             start = end
 
@@ -81,42 +89,56 @@ def open_transactions(snapshot: Buffer) -> list[tuple[int, int, int, bool | None
     """Finds the open transactions of a snapshot that has each producer once, without reading the other rows.
 
     Returns:
-        For each the number of its row, its producer id, its first offset, and whether it commits, if that is known.
+        For each transaction: the index of its producer's own row, the producer id, its first
+            offset, and whether it commits (None if that is not known).
 
     Raises:
         CorruptIndexError: The snapshot is corrupt.
     """
     rows, found = rows_of(snapshot), []
-    # The highest byte of the last field tells its sign. It is 0 for every offset below 2^56.
-    signs, number = bytes(rows[ROW_BYTES - 8 :: ROW_BYTES]), -1
-    while (number := signs.find(0, number + 1)) >= 0:
-        producer_id, _, _, first_offset = SUMMARY.unpack_from(rows, number * ROW_BYTES)
+    # A row's last 8 bytes are its open transaction's first offset, or -1. Their highest byte tells
+    # the sign: it is 0 for every offset below 2^56.
+    sign_bytes, row_index = bytes(rows[ROW_BYTES - 8 :: ROW_BYTES]), -1
+    while (row_index := sign_bytes.find(0, row_index + 1)) >= 0:
+        producer_id, _, _, first_offset = SUMMARY.unpack_from(rows, row_index * ROW_BYTES)
         committed = None
-        if number:
-            before_id, _, kind, _ = SUMMARY.unpack_from(rows, (number - 1) * ROW_BYTES)
-            if before_id == producer_id and kind in (COMMITTED, ABORTED):
+        # The outcome, if there is one, is in the row just before.
+        if row_index:
+            previous_row_id, _, kind, _ = SUMMARY.unpack_from(rows, (row_index - 1) * ROW_BYTES)
+            if previous_row_id == producer_id and kind in (COMMITTED, ABORTED):
                 committed = kind == COMMITTED
-        found.append((number, producer_id, first_offset, committed))
+        found.append((row_index, producer_id, first_offset, committed))
     return found
 
 
 def add_outcomes(snapshot: Buffer, outcomes: dict[int, bool]) -> bytes:
-    """Returns the snapshot with the outcomes of open transactions, which are given by their first offsets."""
-    rows, start = rows_of(snapshot), 0
+    """Returns the snapshot with an outcome row before the own row of each decided open transaction.
+
+    `outcomes` maps a transaction's first offset to whether it commits. An existing outcome row is
+    replaced.
+    """
+    rows, copied_until = rows_of(snapshot), 0
     parts: list[Buffer] = []
-    for number, producer_id, first_offset, known in open_transactions(snapshot):
+    for row_index, producer_id, first_offset, stored_outcome in open_transactions(snapshot):
         if (committed := outcomes.get(first_offset)) is not None:
-            own = number * ROW_BYTES
-            _, epoch, _, _, _, timestamp_ms, _, _ = ROW.unpack_from(rows, own)
+            own_row_at = row_index * ROW_BYTES
+            _, epoch, _, _, _, timestamp_ms, _, _ = ROW.unpack_from(rows, own_row_at)
             kind = COMMITTED if committed else ABORTED
-            parts.append(rows[start : own if known is None else own - ROW_BYTES])
+            parts.append(
+                rows[
+                    copied_until : own_row_at if stored_outcome is None else own_row_at - ROW_BYTES
+                ]
+            )
             parts.append(ROW.pack(producer_id, epoch, -1, -1, 0, timestamp_ms, kind, -1))
-            start = own
-    return snapshot_of([*parts, rows[start:]])
+            copied_until = own_row_at
+    return snapshot_of([*parts, rows[copied_until:]])
 
 
 def with_timestamp(snapshot: Buffer, now_ms: int) -> bytes:
-    """Returns the snapshot with this timestamp for every producer. Earlier batches keep theirs, unless it is later."""
+    """Returns the snapshot with `now_ms` as the timestamp of every producer.
+
+    The rows of earlier batches keep their timestamps, unless those are later than `now_ms`.
+    """
     return snapshot_of(
         ROW.pack(*batch, min(time_ms, now_ms) if kind == EARLIER_BATCH else now_ms, kind, begun)
         for *batch, time_ms, kind, begun in ROW.iter_unpack(rows_of(snapshot))

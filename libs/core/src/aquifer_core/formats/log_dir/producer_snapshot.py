@@ -2,7 +2,8 @@
 
 Kafka's entry holds one batch per producer. Aquifer stores more in supplementary entries, which have
 the same layout and precede the producer's own entry. Kafka loads entries into a map by producer id,
-so the last one replaces them. A reserved negative coordinator epoch tells their kind.
+so there the producer's own entry replaces its supplementary ones. A reserved negative coordinator
+epoch tells a supplementary entry's kind: an earlier batch, or the open transaction's outcome.
 """
 
 from collections.abc import Iterable, Sequence
@@ -108,9 +109,9 @@ def decode_producers(data: Buffer) -> list[StoredProducer]:
     producers: list[StoredProducer] = []
     earlier: list[StoredBatch] = []
     committed: bool | None = None
-    for entry, following in zip_longest(entries, entries[1:]):
-        is_last = following is None or following.producer_id != entry.producer_id
-        kind = None if is_last else entry.coordinator_epoch
+    for entry, next_entry in zip_longest(entries, entries[1:]):
+        is_producers_last_entry = next_entry is None or next_entry.producer_id != entry.producer_id
+        kind = None if is_producers_last_entry else entry.coordinator_epoch
         if kind == EARLIER_BATCH:
             earlier.append(
                 StoredBatch(
@@ -136,7 +137,11 @@ def encode_producers(producers: Iterable[StoredProducer]) -> bytes:
 
 
 def encode_fields(producers: Iterable[ProducerFields]) -> bytes:
-    """As `encode_producers`, at a third of the cost."""
+    """Encode a snapshot with supplementary entries from tuples, at a third of `encode_producers`' cost.
+
+    Each producer is the fields of its own entry, its earlier batches, and the outcome of its open
+    transaction or None.
+    """
     packed, pack = [], ROW.pack
     for own, earlier_batches, committed in producers:
         producer_id, epoch, _, _, _, own_ms, _, _ = own

@@ -41,6 +41,7 @@ def parse_properties(data: Buffer, name: str) -> dict[str, str]:
     except ValueError as error:
         raise CorruptIndexError(f"{name}: {error}") from error
     for line, entry in entries:
+        # A line without a separator is parsed as a key that consists of the whole line.
         if entry.key in ("", entry.source.strip()):
             raise CorruptIndexError(f"{name}: line {line}: malformed property; expected key=value")
     return {entry.key: entry.value.rstrip() for _, entry in entries}
