@@ -1,4 +1,12 @@
-"""The operations of `LinkService` on PostgreSQL. Its contract documents them."""
+"""The operations of `LinkService` on PostgreSQL. The service's `.proto` file lists their errors.
+
+One manager at a time runs a link, under a lease. A `run` names the link and that manager, and an
+operation that takes one fails if another manager has claimed the link since. The table `link_run`
+holds the lease, the manager's last report, and the pending request for a promotion.
+
+An argument named `sealed` is the link's encrypted login properties. It is unrelated to the seal of
+a topic, which ends its copying.
+"""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from copy import deepcopy
@@ -78,6 +86,13 @@ class SqlLinkStore:
         self._trace_id = trace_id
 
     async def create(self, new: pb.Link, sealed: bytes) -> None:
+        """Stores a new link. Repeating the request changes nothing.
+
+        A link without bootstrap servers only serves to promote the topics that a deleted link of
+        that name has left. It needs such topics, and a new link may replace it until it has
+        promoted one.
+        """
+
         async def work(changes: ClusterTransaction) -> None:
             connection = changes.connection
             names = set(await connection.scalars(select(link.c.name)))
@@ -85,7 +100,8 @@ class SqlLinkStore:
                 stored = await rows.load_link(connection, new.name)
                 if (stored.link, stored.sealed_properties) == (new, sealed):
                     return
-                if stored.link.bootstrap or stored.promoted:
+                is_in_use = stored.link.bootstrap or stored.promoted
+                if is_in_use:
                     raise AlreadyExistsError(
                         f"link {new.name!r} exists; change it with `aquifer link alter {shell_arguments(new.name)}`",
                         reason=ErrorReason.LINK_ALREADY_EXISTS,
@@ -106,23 +122,30 @@ class SqlLinkStore:
         await self._change(work)
 
     async def replace(self, new: pb.Link, sealed: bytes | None, expected: pb.Link | None) -> None:
+        """Replaces a link's definition with `new`. If `sealed` is None, the link keeps its login.
+
+        Raises:
+            InvalidRequestError: `new` names another source cluster.
+            ConcurrentUpdateError: `expected` is given and differs from the stored definition.
+        """
+
         async def work(changes: ClusterTransaction) -> None:
             stored = await rows.load_link(changes.connection, new.name)
-            before = stored.link
-            if new.source_cluster_id != before.source_cluster_id:
+            definition = stored.link
+            if new.source_cluster_id != definition.source_cluster_id:
                 raise InvalidRequestError(
-                    f"link {new.name!r} follows cluster {before.source_cluster_id}, not {new.source_cluster_id};"
+                    f"link {new.name!r} follows cluster {definition.source_cluster_id}, not {new.source_cluster_id};"
                     " correct --source, or create another link"
                 )
-            is_outdated, earlier = expected not in (None, before), deepcopy(before)
-            login = pb.Link(properties=before.properties, key_id=before.key_id)
-            before.CopyFrom(new)
+            is_outdated, old_definition = expected not in (None, definition), deepcopy(definition)
+            old_login = pb.Link(properties=definition.properties, key_id=definition.key_id)
+            definition.CopyFrom(new)
             if sealed is None:
-                before.MergeFrom(login)
+                definition.MergeFrom(old_login)
             else:
                 stored.sealed_properties = sealed
-            # A repeated request finds its own result.
-            if is_outdated and before != earlier:
+            # A repeated request is outdated by its own first attempt. It changes nothing, and passes.
+            if is_outdated and definition != old_definition:
                 raise ConcurrentUpdateError(
                     f"link {new.name!r} was changed meanwhile; repeat the command"
                 )
@@ -132,6 +155,11 @@ class SqlLinkStore:
         await self._change(work)
 
     async def statuses(self, name: str) -> list[tuple[pb.ListLinksResponse, int]]:
+        """Returns the status of the link `name`, or of all links, each with the time of its last report.
+
+        If `name` is empty, a last entry without a link lists any linked topics whose link is gone.
+        """
+
         async def work(connection: AsyncConnection) -> list[tuple[pb.ListLinksResponse, int]]:
             topics = await rows.list_topics(connection, name)
             names = [name] if name else await connection.scalars(select(link.c.name))
@@ -162,6 +190,12 @@ class SqlLinkStore:
         return await self._database.snapshot(work)
 
     async def delete(self, name: str, *, force: bool) -> pb.DeleteLinkResponse:
+        """Deletes a link, its unpromoted topics, and the ACLs and quotas that go with it.
+
+        Returns the names of the topics and the removed ACLs and quotas, with at most `_NAMED_ACLS`
+        ACLs.
+        """
+
         async def work(changes: ClusterTransaction) -> pb.DeleteLinkResponse:
             connection = changes.connection
             stored = await rows.load_link(connection, name)
@@ -181,6 +215,12 @@ class SqlLinkStore:
         return await self._change(work)
 
     async def promote(self, name: str, promotion: pb.Promotion, *, withdraw: bool) -> None:
+        """Records, renews or withdraws the request for a promotion, which the link's manager carries out.
+
+        A link has one pending request. Another request replaces it only if that one is more urgent,
+        and cannot withdraw it.
+        """
+
         async def work(connection: AsyncConnection) -> None:
             stored = await rows.load_without_access(connection, name)
             topics = (await rows.list_topics(connection, name)).get(name, [])
@@ -192,10 +232,14 @@ class SqlLinkStore:
                     f"link {name!r} has no copy of {shortened(min(unknown))!r}; see "
                     f"`aquifer link status {shell_arguments(name)}`"
                 )
-            is_safe = (
+            # Sealing a topic needs an assurance that its producers have stopped, or `force`. A
+            # withdrawal seals nothing, and nor does a request that only holds off other promotions.
+            is_permitted = (
                 withdraw or promotion.force or promotion.expects_no_writes or promotion.is_holding
             )
-            if not is_safe and {one.name for one in topics if not one.sealed} & {*promotion.topics}:
+            if not is_permitted and {one.name for one in topics if not one.sealed} & {
+                *promotion.topics
+            }:
                 raise InvalidRequestError(UNPROVEN)
             await _lock_run(connection, name)
             pending = await rows.load_promotion(connection, name)
@@ -218,6 +262,11 @@ class SqlLinkStore:
     async def record_fences(
         self, name: str, added: Collection[str], lifted: Collection[str]
     ) -> None:
+        """Updates the link's list of the topics that may have a fence at the source.
+
+        The topics in `added` join the list. Those in `lifted`, and all promoted topics, leave it.
+        """
+
         async def work(changes: ClusterTransaction) -> None:
             stored = await rows.load_link(changes.connection, name)
             gone = {*lifted, *(topic.name for topic in stored.promoted)}
@@ -232,8 +281,10 @@ class SqlLinkStore:
     async def copied_offsets(
         self, name: str, *, with_shares: bool
     ) -> AsyncIterator[Sequence[pb.CopiedOffset]]:
+        """Yields pages of the group offsets that a link has copied, then optionally those of share groups."""
+
         async def read_names(connection: AsyncConnection) -> dict[str, str]:
-            await rows.load_without_access(connection, name)
+            await rows.load_without_access(connection, name)  # Raises if there is no such link.
             topics = (await rows.list_topics(connection, name)).get(name, [])
             return {topic.topic_id: topic.name for topic in topics}
 
@@ -250,6 +301,7 @@ class SqlLinkStore:
         return await self._database.read(partial(logs.count_expiring, topics=topics))
 
     async def claim(self, owner: str) -> list[str]:
+        """Renews the manager's leases, takes over the expired ones, and returns the names of its links."""
         if not await self._database.scalar(select(func.count()).select_from(link)):
             return []
 
@@ -265,6 +317,13 @@ class SqlLinkStore:
     async def sync(
         self, run: pb.LinkRun, report: pb.LinkReport | None, version: int
     ) -> pb.SyncLinkResponse:
+        """Stores the manager's `report`, if any, and returns what the manager needs to run the link.
+
+        `version` is the cluster version of the manager's last response, or 0 in its first call. The
+        link and its topics are included only if the version has changed, and the stored report only
+        in the first call.
+        """
+
         async def work(connection: AsyncConnection) -> pb.SyncLinkResponse:
             await rows.check_owner(connection, run)
             response = pb.SyncLinkResponse(
@@ -312,6 +371,11 @@ class SqlLinkStore:
     async def follow(
         self, run: pb.LinkRun, topics: Sequence[pb.FollowedTopic], is_protected: Mapping[str, bool]
     ) -> dict[str, str]:
+        """Creates or updates linked topics to match the source's, and returns why some were refused, by name.
+
+        `is_protected` says, by topic name, whether the source restricts access with ACLs.
+        """
+
         async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> dict[str, str]:
             factory = PartitionFactory(self._defaults)
             await protection.protect_copies(changes, stored, is_protected)
@@ -363,6 +427,12 @@ class SqlLinkStore:
         quotas: Mapping[QuotaKey, float] | None,
         is_covered: Callable[[Acl], bool],
     ) -> pb.CopyAccessResponse:
+        """Brings this cluster's ACLs and quotas in line with the source's, and returns what has changed.
+
+        An argument that is None leaves the ACLs or quotas unchanged. `is_covered` says which ACLs
+        this request is about; no others are removed.
+        """
+
         async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> pb.CopyAccessResponse:
             changed = await access.copy_access(changes.connection, stored, acls, quotas, is_covered)
             if changed.added_acls or changed.removed_acls or changed.quotas:
@@ -375,6 +445,13 @@ class SqlLinkStore:
     async def seal(
         self, run: pb.LinkRun, promotion_id: str, topics: Sequence[pb.FinalTopic]
     ) -> None:
+        """Ends the copying of `topics` and hands their logs over to the journal, for a pending promotion.
+
+        Raises:
+            ConcurrentUpdateError: `promotion_id` is not the pending request, the request asks for
+                no seal, or one of its topics could not be sealed.
+        """
+
         async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> None:
             await _lock_run(changes.connection, run.name)
             pending = await rows.load_promotion(changes.connection, run.name)
@@ -402,9 +479,15 @@ class SqlLinkStore:
         await self._change_as(run, work)
 
     def _origin(self) -> dict[str, object]:
+        """Returns the trace id and the time that the segment history records with a change."""
         return {"trace_id": self._trace_id(), "now_ms": self._clock.now_ms()}
 
     async def _change[T](self, work: Callable[[ClusterTransaction], Awaitable[T]]) -> T:
+        """Runs `work` in a transaction under the cluster's lock, and then signals a cluster change.
+
+        Fails while the database is being recovered.
+        """
+
         async def locked(connection: AsyncConnection) -> T:
             changes = await change_log.begin(connection)
             await check_not_recovering(connection)
@@ -420,6 +503,8 @@ class SqlLinkStore:
         work: Callable[[ClusterTransaction, pb.StoredLink], Awaitable[T]],
         load: Callable[[AsyncConnection, str], Awaitable[pb.StoredLink]] = rows.load_link,
     ) -> T:
+        """Runs `work` under the cluster's lock with the link that `load` reads, if `run`'s manager owns it."""
+
         async def owned(changes: ClusterTransaction) -> T:
             await rows.check_owner(changes.connection, run)
             return await work(changes, await load(changes.connection, run.name))
@@ -428,10 +513,14 @@ class SqlLinkStore:
 
 
 def _urgency(request: pb.Promotion) -> tuple[bool, bool]:
-    """Catching up gives way to a dry run, and both to a promotion."""
+    """Ranks a request: one that only catches up is lowest, then a dry run, then a real promotion."""
     return bool(request.topics), not request.only_copies
 
 
 async def _lock_run(connection: AsyncConnection, name: str) -> None:
-    """Orders a seal against the withdrawal of its request, and against copied group offsets."""
+    """Locks the link's row of `link_run` until the transaction ends.
+
+    The lock serializes a seal with the withdrawal of its request, and with the copying of group
+    offsets.
+    """
     await connection.execute(select(link_run.c.name).filter_by(name=name).with_for_update())

@@ -41,7 +41,10 @@ is below one that they have seen.
 
 
 class TopicFollowing:
-    """One transaction of `FollowTopics`."""
+    """Makes one link's topics match the source's, within one transaction of the RPC `FollowTopics`.
+
+    `is_protected` says, by topic name, whether the source restricts access to the topic with ACLs.
+    """
 
     def __init__(
         self,
@@ -58,20 +61,23 @@ class TopicFollowing:
         self._promoted = {promoted.name for promoted in stored.promoted}
         self._topics = topics
         self._factory = factory
-        self._space = ConfigSpace(changes.connection)
+        self._config_space = ConfigSpace(changes.connection)
 
     async def follow(self, wanted: Sequence[pb.FollowedTopic]) -> dict[str, str]:
-        """Applies the source's topics, and returns why some were refused, by name."""
+        """Creates or updates a linked topic for each of the source's topics in `wanted`.
+
+        Returns the reason for each topic that was refused, by name.
+        """
         defaults = await load_broker_defaults(self._connection)
         names = (collision_name(source.name) for source in wanted if "\0" not in source.name)
         found = await load_topics(self._connection, has_text_of(topic.c.collision_name, names))
-        taken = {collision_name(info.name): info for info in found}
+        by_collision_name = {collision_name(info.name): info for info in found}
         problems = {}
         for source in wanted:
             try:
                 key = collision_name(source.name)
-                if made := await self._follow(source, taken.get(key), defaults):
-                    taken[key] = made
+                if created := await self._follow(source, by_collision_name.get(key), defaults):
+                    by_collision_name[key] = created
             except AquiferError as error:
                 problems[source.name] = error.message
         return problems
@@ -79,36 +85,43 @@ class TopicFollowing:
     async def _follow(
         self, source: pb.FollowedTopic, present: TopicInfo | None, defaults: BrokerDefaults
     ) -> TopicInfo | None:
-        """Returns the topic if it was created. It raises only before its first write."""
+        """Creates or updates the copy of one source topic, and returns the copy if it was created.
+
+        `present` is this cluster's topic of the same or a colliding name. Sealed and promoted
+        topics are left alone. A refusal is raised before the first write, so the transaction can go
+        on with other topics.
+        """
         linked = Linked(self._name, source.source_topic_id)
         if present is not None:
-            own = own_topic(present, self._name) if present.name == source.name else None
-            if own is not None and own.linked.is_sealed:
+            link_topic = own_topic(present, self._name) if present.name == source.name else None
+            if link_topic is not None and link_topic.linked.is_sealed:
                 return None
-            if own is None or own.linked != linked:
-                alter = shell_arguments(self._name, options="--exclude PATTERN")
+            if link_topic is None or link_topic.linked != linked:
+                alter_arguments = shell_arguments(self._name, options="--exclude PATTERN")
                 cause = (
                     f"this cluster has its own topic {present.name!r}, whose records may exist "
                     "nowhere else, as after an earlier move;"
                 )
-                if own is not None:
+                if link_topic is not None:
                     cause = f"this cluster has a copy of an earlier topic {present.name!r}; delete that, or"
                 if (other := link_of(present.configs)) and other.link != self._name:
                     cause = f"link {other.link!r} already copies {present.name!r};"
-                raise AlreadyExistsError(f"{cause} leave it out with `aquifer link alter {alter}`")
+                raise AlreadyExistsError(
+                    f"{cause} leave it out with `aquifer link alter {alter_arguments}`"
+                )
         elif source.name in self._promoted:
             return None
-        before = present.configs if present else {}
+        old_configs = present.configs if present else {}
         configs = with_factor(
             configs_to_store(with_implied_mode(source.configs)), max(1, source.replication_factor)
         )
-        configs |= own_configs(before) | {LINKED: str(linked)}
+        configs |= own_configs(old_configs) | {LINKED: str(linked)}
         configs = with_protection(configs, self._is_protected.get(source.name))
         if present is None and protection_of(configs):
             await check_brokers_protect(self._connection)
         defaults.check(configs)
-        await check_may_compact(self._connection, configs, before)
-        await self._space.take(configs, before)
+        await check_may_compact(self._connection, configs, old_configs)
+        await self._config_space.take(configs, old_configs)
         if present is None or str(present.topic_id) == source.outdated_topic_id:
             return await self._create(source, configs, present)
         await self._update(source, configs, present)
@@ -117,31 +130,40 @@ class TopicFollowing:
     async def _create(
         self, source: pb.FollowedTopic, configs: Mapping[str, str], outdated: TopicInfo | None
     ) -> TopicInfo:
-        """Creates a topic. One that replaces an outdated copy has the same offsets, so it keeps the groups' offsets."""
+        """Creates the copy of a source topic, and returns it.
+
+        If it replaces an `outdated` copy, that copy is deleted. The groups' offsets are kept,
+        because the new copy gets the same record offsets.
+        """
         new = NewTopic(name=source.name, num_partitions=source.partitions, configs=configs)
         check_topic_name(new.name)
         check_new_name(new)
-        former = (
+        epochs_above_outdated = (
             (partition.leader_epoch + 1 for partition in outdated.partitions) if outdated else ()
         )
-        epoch = max([source.leader_epoch + _EPOCH_LEAD, *former])
+        epoch = max([source.leader_epoch + _EPOCH_LEAD, *epochs_above_outdated])
         partitions = _in_epoch(await self._factory.of_new(self._connection, new), epoch)
-        made = TopicInfo(
+        created = TopicInfo(
             topic_id=KafkaUuid.random(), name=new.name, partitions=partitions, configs=configs
         )
         offsets = []
         if outdated is not None:
             rows = await self._connection.execute(select(group_offset).filter_by(topic=new.name))
-            offsets = [row._asdict() | {"topic_id": to_uuid(made.topic_id)} for row in rows]
+            offsets = [row._asdict() | {"topic_id": to_uuid(created.topic_id)} for row in rows]
             await self._topics.delete_within(self._changes, (), [outdated.topic_id])
-        await insert_topics(self._changes, [made])
+        await insert_topics(self._changes, [created])
         if offsets:
             await self._connection.execute(insert(group_offset), offsets)
-        return made
+        return created
 
     async def _update(
         self, source: pb.FollowedTopic, configs: Mapping[str, str], present: TopicInfo
     ) -> None:
+        """Gives an existing copy the source's number of partitions and the new `configs`.
+
+        A partition whose leader epoch the source has reached gets an epoch well above the source's
+        again.
+        """
         key, epoch = to_uuid(present.topic_id), source.leader_epoch + _EPOCH_LEAD
         added: Sequence[PartitionInfo] = ()
         if source.partitions > len(present.partitions):

@@ -31,10 +31,10 @@ def build_index(
     without blocking them.
     """
     with _outside_of_transactions() as connection:
-        valid = connection.scalar(_IS_VALID, {"name": name})
-        if valid:
+        is_valid = connection.scalar(_IS_VALID, {"name": name})
+        if is_valid:
             return
-        if valid is not None:
+        if is_valid is not None:  # None means that the index does not exist.
             logger.warning("unfinished_index_dropped", index=name, table=table)
             op.drop_index(name, table_name=table, postgresql_concurrently=True)
         logger.info("index_build_begun", index=name, table=table)
@@ -56,14 +56,18 @@ def drop_index(name: str, table: str) -> None:
 
 @contextmanager
 def _outside_of_transactions() -> Iterator[Connection]:
+    """Yields the migration's connection in autocommit mode, with `index_wait_s` as its lock timeout.
+
+    Behind a connection pooler, the lock timeout is left unchanged.
+    """
     wait_ms = round(context.config.attributes["index_wait_s"] * 1000)
     with op.get_context().autocommit_block():
         connection = op.get_bind()
         if is_pooled(connection):  # a session setting would leak to other clients
             yield connection
             return
-        before = connection.scalar(text("SHOW lock_timeout"))
+        old_timeout = connection.scalar(text("SHOW lock_timeout"))
         connection.execute(_SET_LOCK_TIMEOUT, {"wait": str(wait_ms)})
         yield connection
-        # The connection is not reused after a failure.
-        connection.execute(_SET_LOCK_TIMEOUT, {"wait": before})
+        # This needs no `finally`, because the connection is not reused after a failure.
+        connection.execute(_SET_LOCK_TIMEOUT, {"wait": old_timeout})

@@ -1,8 +1,8 @@
-"""Finds the partitions whose rows have changed, by the id of the transaction that last wrote each
-row.
+"""Finds the partitions whose rows have changed, by the id of the transaction that last wrote each row.
 
-Only the topics with a change mark are searched, and `kafka_partition`, which has no marks. A cursor
-is the oldest transaction that was running, so a late commit is not missed.
+A *change mark* is a row that records that a transaction has changed a topic. Only the topics with
+such a mark are searched, and all of `kafka_partition`, which has no marks. A *cursor* is the id of
+the oldest transaction that was running when it was taken, so a late commit is not missed.
 """
 
 from typing import Final
@@ -41,13 +41,20 @@ _CHANGED: Final = text(
 
 
 async def changes_since(connection: AsyncConnection, cursor: int) -> SourceChanges:
-    """Returns the partitions that were written since a cursor was taken, and possibly some more."""
+    """Returns a new cursor, and the partitions written since `cursor` was taken (possibly some more).
+
+    The partitions are None, which stands for all, if the cursor is invalid or too old, if the marks
+    since then are incomplete, or if too many partitions have changed.
+    """
     current = await connection.scalar(_CURSOR)
-    if not max(0, current - _MAX_CURSOR_AGE) < cursor <= current:
+    is_cursor_usable = max(0, current - _MAX_CURSOR_AGE) < cursor <= current
+    if not is_cursor_usable:
         return SourceChanges(current, None)
     marks = (await connection.execute(_MARKS, {"cursor": cursor})).all()
-    if any(mark.subject == HORIZON for mark in marks):
+    are_marks_incomplete = any(mark.subject == HORIZON for mark in marks)
+    if are_marks_incomplete:
         return SourceChanges(current, None)
+    # Rows have only the low 32 bits of a transaction id.
     values = {"since": str(cursor % (1 << 32)), "marked": [UUID(mark.topic) for mark in marks]}
     rows = (await connection.execute(_CHANGED, values)).all()
     if len(rows) > _MAX_CHANGES:

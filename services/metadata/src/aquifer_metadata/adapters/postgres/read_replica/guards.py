@@ -31,7 +31,7 @@ async def check_topics_writable(connection: AsyncConnection) -> None:
 
 
 async def check_same_kind(connection: AsyncConnection, broker: BrokerInfo) -> None:
-    """Raises `InvalidConfigurationError` unless a broker and the database are both of a read replica, or neither is."""
+    """Raises `InvalidConfigurationError` if only one of the broker and this database belongs to a read replica."""
     source = await source_of(connection)
     if bool(source) != (READ_REPLICA_FEATURE in broker.features):
         remedy = (

@@ -14,16 +14,19 @@ from aquifer_metadata.adapters.postgres.tables import topic
 async def record_protection(
     changes: ClusterTransaction, found: Iterable[tuple[TopicInfo, bool | None]]
 ) -> None:
-    """Stores whether the source protects each of some copies, as far as that is news.
+    """Stores, in each copied topic's configs, whether the source protects the topic with ACLs.
 
-    None means that it has not said.
+    `found` pairs each topic with the source's answer, which is None if the source has not said.
+    Only changes are written, and a topic never loses its protection.
     """
-    news = [(info, said) for info, said in found if is_news(protection_of(info.configs), said)]
-    for verdict in (False, True):
-        if keys := [to_uuid(info.topic_id) for info, said in news if said is verdict]:
-            mark = func.jsonb_build_object(PROTECTED, str(verdict).lower())
+    changed = [
+        (info, answer) for info, answer in found if is_news(protection_of(info.configs), answer)
+    ]
+    for is_protected in (False, True):
+        if keys := [to_uuid(info.topic_id) for info, answer in changed if answer is is_protected]:
+            config_entry = func.jsonb_build_object(PROTECTED, str(is_protected).lower())
             statement = update(topic).where(has_id_of(topic.c.topic_id, keys))
             await changes.connection.execute(
-                statement.values(configs=topic.c.configs.op("||")(mark))
+                statement.values(configs=topic.c.configs.op("||")(config_entry))
             )
             changes.topic_ids.update(keys)

@@ -1,4 +1,7 @@
-"""`ReadReplicaSource` on PostgreSQL."""
+"""Answers a read replica's questions about its source, from the source's PostgreSQL database.
+
+One database may serve a cluster of broker nodes and several clusters of Apache Kafka.
+"""
 
 import uuid
 from collections.abc import Sequence
@@ -242,21 +245,23 @@ class SqlReadReplicaSource:
         self._database = database
 
     async def topics(self, cluster_id: str) -> SourceTopics:
+        """Returns the tiered topics of a cluster. An empty `cluster_id` selects the only cluster in use."""
+
         async def work(connection: AsyncConnection) -> SourceTopics:
             await check_not_recovering(connection)
-            if original := await source_of(connection):
+            if real_source := await source_of(connection):
                 raise InvalidConfigurationError(
-                    f"this is the metadata service of a read replica; name that of its source, cluster {original}"
+                    f"this is the metadata service of a read replica; name that of its source, cluster {real_source}"
                 )
-            chosen = _chosen(cluster_id, await _CLUSTERS.rows(connection))
-            if not chosen.is_kafka and await connection.scalar(STATE_IN_USE):
+            cluster = _select_cluster(cluster_id, await _CLUSTERS.rows(connection))
+            if not cluster.is_kafka and await connection.scalar(STATE_IN_USE):
                 raise InvalidConfigurationError(
                     "a read replica needs its source's segment metadata in PostgreSQL, but the source uses the"
                     " metadata topic; move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
                 )
-            query = KAFKA_TOPICS if chosen.is_kafka else _NODE_TOPICS
-            topics = await query.rows(connection, {"cluster_id": chosen.cluster_id})
-            return SourceTopics(chosen.cluster_id, chosen.is_kafka, tuple(topics))
+            query = KAFKA_TOPICS if cluster.is_kafka else _NODE_TOPICS
+            topics = await query.rows(connection, {"cluster_id": cluster.cluster_id})
+            return SourceTopics(cluster.cluster_id, cluster.is_kafka, tuple(topics))
 
         return await self._database.read(work)
 
@@ -277,6 +282,7 @@ class SqlReadReplicaSource:
     async def recent_reports(
         self, topic_ids: Sequence[KafkaUuid], within_ms: int
     ) -> list[RecentReport]:
+        """Returns the reports of the last `within_ms` from Apache Kafka brokers that have one of the topics."""
         values = {"topic_ids": list(map(to_uuid, topic_ids)), "within_ms": within_ms}
         return [
             RecentReport(row.report, row.age_ms, list(map(from_uuid, row.topic_ids)))
@@ -295,7 +301,13 @@ async def load_ranges(
     return list(map(_range, await _RANGES.rows(connection, values)))
 
 
-def _chosen(cluster_id: str, clusters: Sequence[_ClusterRow]) -> _ClusterRow:
+def _select_cluster(cluster_id: str, clusters: Sequence[_ClusterRow]) -> _ClusterRow:
+    """Returns the cluster with this id, or the only cluster in use if the id is empty.
+
+    Raises:
+        UnavailableError: No cluster uses the metadata service yet.
+        InvalidConfigurationError: The id is unknown, or it does not single out one cluster.
+    """
     used = [cluster for cluster in clusters if cluster.is_used]
     matches = (
         [cluster for cluster in clusters if cluster.cluster_id == cluster_id]
@@ -319,6 +331,9 @@ def _chosen(cluster_id: str, clusters: Sequence[_ClusterRow]) -> _ClusterRow:
 
 
 def _range(row: _RangeRow) -> SourceRange:
+    """Returns the offsets and leader epochs that a read replica may serve of the row's partition."""
+    # Apache Kafka reports its leader's lineage. For a broker node, the row has only the epochs in
+    # which the log resumed after a loss.
     leader_epochs = dict(row.latest_epochs or row.resumed_at or ())
     served = served_range(
         list(map(TieredEpoch._make, row.tiered or ())),

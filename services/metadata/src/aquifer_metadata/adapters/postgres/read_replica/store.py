@@ -1,5 +1,8 @@
-"""`ReadReplicaStore` on PostgreSQL. A read replica's partitions are placed like coordinated ones,
-on one broker each.
+"""Keeps a read replica's topics in its own PostgreSQL database.
+
+A read replica's partitions are placed like coordinated ones: each on one broker, its home. An
+`EpochFloor` is the lowest leader epoch that a partition may have, and is unrelated to the WAL's
+floor.
 """
 
 from collections import Counter
@@ -80,6 +83,12 @@ class SqlReadReplicaStore:
         self._former_homes: dict[str, Sequence[int]] = {}
 
     async def bind(self, source_cluster_id: str) -> None:
+        """Makes an unused database that of a read replica of this source. Idempotent.
+
+        Raises:
+            InvalidConfigurationError: The database is the source's own, or another cluster uses it.
+        """
+
         async def work(connection: AsyncConnection) -> None:
             own_id = (await change_log.begin(connection)).cluster_id
             if (source := await source_of(connection)) == source_cluster_id:
@@ -100,6 +109,13 @@ class SqlReadReplicaStore:
         topics: Sequence[SourceTopic],
         floors: Sequence[EpochFloor],
     ) -> int:
+        """Removes, adds and extends topics, raises leader epochs to `floors`, and returns the cluster version.
+
+        `broker_epoch` is that of the calling broker. Any broker may raise leader epochs, but
+        `removed` and `topics` are ignored unless the caller is the live broker with the highest
+        broker epoch.
+        """
+
         async def work(connection: AsyncConnection) -> int:
             changes = await change_log.begin(connection)
             if (source := await source_of(connection)) is None:
@@ -129,10 +145,15 @@ class SqlReadReplicaStore:
     async def _remember_homes(
         self, connection: AsyncConnection, topic_ids: Sequence[KafkaUuid]
     ) -> None:
+        """Remembers the homes of topics that are about to be removed, for new topics of the same names.
+
+        Only the last `_MAX_FORMER_TOPICS` names are kept.
+        """
         if not topic_ids:
             return
         named = has_id_of(topic.c.topic_id, map(to_uuid, topic_ids[:_MAX_FORMER_TOPICS]))
         for removed in await load_topics(connection, named):
+            # Removing the name first moves it to the end of the dict, where the newest names are.
             self._former_homes.pop(removed.name, None)
             self._former_homes[removed.name] = [info.leader for info in removed.partitions]
         for name in list(self._former_homes)[:-_MAX_FORMER_TOPICS]:
@@ -154,6 +175,12 @@ async def _add(
     source: str,
     former_homes: Mapping[str, Sequence[int]],
 ) -> None:
+    """Creates the topics and partitions of the source that this read replica lacks.
+
+    Also records whether the source protects each topic with ACLs. `source` is the source's cluster
+    id. `former_homes` has the partitions' homes of removed topics, by name; a new partition gets
+    its former home if that broker can still be one.
+    """
     if not topics:
         return
     connection, leader = changes.connection, topic_partition.c.leader
@@ -162,36 +189,42 @@ async def _add(
     present = {topic.topic_id: topic.partitions for topic in known}
     await record_protection(changes, [(info, wanted[info.topic_id].is_protected) for info in known])
     counts = await connection.execute(select(leader, func.count()).group_by(leader))
-    load: Counter[int] = Counter(dict(counts.all()))
-    able = homes.candidates(brokers)
-    new, grown = [], []
+    partitions_per_broker: Counter[int] = Counter(dict(counts.all()))
+    possible_homes = homes.candidates(brokers)
+    new_topics, added_partitions = [], []
     for source_topic in wanted.values():
-        before = present.get(source_topic.topic_id, ())
-        numbers = range(len(before), source_topic.partitions)
-        # Clients ignore a leader epoch below one that they have seen: in a batch, or before the topic was last removed.
-        # An epoch rises by at most one in each version, so the version is ahead of the removed topic's epochs.
+        existing = present.get(source_topic.topic_id, ())
+        new_partition_numbers = range(len(existing), source_topic.partitions)
+        # Clients ignore a leader epoch below one that they have seen, whether in a batch or before
+        # the topic was last removed. An epoch rises by at most one in each cluster version, so
+        # adding the version puts the new epoch ahead of the removed topic's epochs.
         epoch = max(source_topic.leader_epoch, _EPOCH_LEAD) + changes.version
-        made = homes.created(numbers, brokers, present=before, load=load)
+        created = homes.created(
+            new_partition_numbers, brokers, present=existing, load=partitions_per_broker
+        )
         former = enumerate(former_homes.get(source_topic.name, ()))
-        kept = {number: home for number, home in former if home in able}
-        made = tuple(_placed(info, kept.get(info.partition, info.leader), epoch) for info in made)
-        load.update(info.leader for info in made)
-        if before:
-            grown += [(to_uuid(source_topic.topic_id), info) for info in made]
+        reusable_homes = {number: home for number, home in former if home in possible_homes}
+        created = tuple(
+            _placed(info, reusable_homes.get(info.partition, info.leader), epoch)
+            for info in created
+        )
+        partitions_per_broker.update(info.leader for info in created)
+        if existing:
+            added_partitions += [(to_uuid(source_topic.topic_id), info) for info in created]
         else:
             configs = with_protection({READ_REPLICA_OF: source}, source_topic.is_protected)
-            new.append(
+            new_topics.append(
                 TopicInfo(
                     topic_id=source_topic.topic_id,
                     name=source_topic.name,
-                    partitions=made,
+                    partitions=created,
                     configs=configs,
                 )
             )
-    await insert_topics(changes, new)
-    if grown:
-        await insert_partitions(connection, grown)
-        changes.topic_ids.update(topic_id for topic_id, _ in grown)
+    await insert_topics(changes, new_topics)
+    if added_partitions:
+        await insert_partitions(connection, added_partitions)
+        changes.topic_ids.update(topic_id for topic_id, _ in added_partitions)
 
 
 def _placed(info: PartitionInfo, home: int, leader_epoch: int) -> PartitionInfo:
@@ -199,6 +232,7 @@ def _placed(info: PartitionInfo, home: int, leader_epoch: int) -> PartitionInfo:
 
 
 async def _raise_epochs(changes: ClusterTransaction, floors: Sequence[EpochFloor]) -> None:
+    """Raises each partition's leader epoch to the given minimum, if it is lower."""
     if floors:
         values = {
             "topic_ids": [to_uuid(floor.topic_id) for floor in floors],

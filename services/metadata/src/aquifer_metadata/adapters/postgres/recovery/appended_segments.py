@@ -1,4 +1,7 @@
-"""Records many finished segments in one transaction. One by one, each would wait for two commits."""
+"""Records many finished segments in one transaction. One by one, each would wait for two commits.
+
+A *run* is a list of segments of one partition, in the order of their offsets.
+"""
 
 import json
 from collections import Counter
@@ -28,13 +31,13 @@ _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _REASON: Final = f"{REBUILT} from the object store"
 
 # The tables grow from nothing during a rebuild, so a plan that was made for their size must not scan them.
-_PLANNER: Final = text(
+_PREFER_INDEX_SCANS: Final = text(
     "SELECT set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true)"
 )
 _RUNS: Final = """json_to_recordset(CAST(:runs AS json))
   AS q (number int, topic_id uuid, partition int, topic text, start_offset bigint, segment_ids uuid[])"""
 _OWN: Final = "topic_id = q.topic_id AND partition = q.partition"
-_TAKE: Final = text(f"""
+_LOCK_PARTITIONS: Final = text(f"""
 INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leader_epoch, version)
 SELECT topic_id, partition, topic, -1, 1 FROM {_RUNS} ORDER BY 1, 2
 ON CONFLICT (topic_id, partition) DO UPDATE SET version = p.version + 1
@@ -132,6 +135,7 @@ class SqlRebuiltSegments:
         self._ownership = SqlSegmentOwnership(database)
 
     async def recorded(self, partitions: Sequence[TopicIdPartition]) -> Sequence[int]:
+        """Returns the indexes in `partitions` of those that have segments in the database, in any state."""
         await self._ownership.check(partitions, write=False)
         keys = list(map(partition_key, partitions))
         values = {
@@ -140,12 +144,13 @@ class SqlRebuiltSegments:
         }
 
         async def work(connection: AsyncConnection) -> Sequence[int]:
-            await connection.execute(_PLANNER)
+            await connection.execute(_PREFER_INDEX_SCANS)
             return (await connection.scalars(_RECORDED, values)).all()
 
         return await self._database.snapshot(work)
 
     async def append(self, runs: Sequence[Run]) -> Sequence[int]:
+        """Records the runs that continue their partitions as finished, and returns those runs' indexes."""
         await self._ownership.check([run[0].topic_id_partition for run in runs if run], write=True)
         now_ms, trace_id = self._clock.now_ms(), self._trace_id()
         appended = await self._database.write(
@@ -153,51 +158,68 @@ class SqlRebuiltSegments:
                 connection, runs, now_ms=now_ms, trace_id=trace_id, reason=_REASON
             )
         )
-        for number in appended:
-            self._signal.changed(partition_signal(runs[number][0].topic_id_partition))
+        for index in appended:
+            self._signal.changed(partition_signal(runs[index][0].topic_id_partition))
         return appended
 
 
 async def append_finished(
     connection: AsyncConnection, runs: Sequence[Run], *, now_ms: int, trace_id: str, reason: str
 ) -> list[int]:
-    """Records the runs that meet the conditions of `AppendRebuiltSegments` as finished, and returns their indexes."""
-    uses = Counter[object](segment.segment_id.id for run in runs for segment in run)
-    uses.update(partition_key(run[0].topic_id_partition) for run in runs if run)
-    rows = {
-        number: list(map(add_values, run))
-        for number, run in enumerate(runs)
-        if run and _is_orderly(run, uses)
+    """Records runs of segments as finished, and returns the indexes of the runs that it recorded.
+
+    A run is skipped unless its segment ids are new, its segments ascend without overlap from beyond
+    the partition's highest copied offset, and the partition is not being deleted. These are the
+    conditions of the RPC `AppendRebuiltSegments`.
+    """
+    occurrences = Counter[object](segment.segment_id.id for run in runs for segment in run)
+    occurrences.update(partition_key(run[0].topic_id_partition) for run in runs if run)
+    rows_by_run = {
+        run_index: list(map(add_values, run))
+        for run_index, run in enumerate(runs)
+        if run and _is_orderly(run, occurrences)
     }
-    described = [
+    run_summaries = [
         {name: segments[0][name] for name in ("topic_id", "partition", "start_offset")}
-        | {"number": number, "topic": runs[number][0].topic_id_partition.topic}
+        | {"number": run_index, "topic": runs[run_index][0].topic_id_partition.topic}
         | {"segment_ids": [segment["segment_id"] for segment in segments]}
-        for number, segments in rows.items()
+        for run_index, segments in rows_by_run.items()
     ]
-    values = {"runs": json.dumps(described, ensure_ascii=False)}
-    await connection.execute(_PLANNER)
-    await connection.execute(_TAKE, values)
-    versions = {row.number: row.version for row in await connection.execute(_APPENDABLE, values)}
-    for number, version in versions.items():
-        for index, (segment, row) in enumerate(zip(runs[number], rows[number], strict=True)):
+    values = {"runs": json.dumps(run_summaries, ensure_ascii=False)}
+    await connection.execute(_PREFER_INDEX_SCANS)
+    await connection.execute(_LOCK_PARTITIONS, values)
+    versions_by_run = {
+        row.number: row.version for row in await connection.execute(_APPENDABLE, values)
+    }
+    for run_index, version in versions_by_run.items():
+        for index, (segment, row) in enumerate(
+            zip(runs[run_index], rows_by_run[run_index], strict=True)
+        ):
+            # Each segment takes two versions of its partition, one to start and one to finish. The
+            # row has the second.
             row["version"] = version + 2 * index + 1
             row["rewrite"] = segment.rewrite and segment_values(segment)["rewrite"]
-    given = json.dumps([row for number in versions for row in rows[number]])
-    await connection.execute(
-        _APPEND, {"segments": given, "now_ms": now_ms, "trace_id": trace_id, "reason": reason}
+    segments_json = json.dumps(
+        [row for run_index in versions_by_run for row in rows_by_run[run_index]]
     )
-    return sorted(versions)
+    await connection.execute(
+        _APPEND,
+        {"segments": segments_json, "now_ms": now_ms, "trace_id": trace_id, "reason": reason},
+    )
+    return sorted(versions_by_run)
 
 
-def _is_orderly(run: Run, uses: Counter[object]) -> bool:
-    """Whether a run ascends in one partition, and shares neither that nor a segment id with
-    anything else in its request.
+def _is_orderly(run: Run, occurrences: Counter[object]) -> bool:
+    """Returns whether a run is well formed, as far as the request alone shows.
+
+    Its segments must ascend without overlap in one partition, and their custom metadata must fit.
+    Its partition and segment ids must occur only once in the request; `occurrences` counts those
+    occurrences.
     """
     where = run[0].topic_id_partition
     return (
-        uses[partition_key(where)] == 1
-        and all(uses[segment.segment_id.id] == 1 for segment in run)
+        occurrences[partition_key(where)] == 1
+        and all(occurrences[segment.segment_id.id] == 1 for segment in run)
         and all(len(segment.custom_metadata or b"") <= MAX_CUSTOM_METADATA_BYTES for segment in run)
         and all(
             later.topic_id_partition == where and later.start_offset > earlier.end_offset

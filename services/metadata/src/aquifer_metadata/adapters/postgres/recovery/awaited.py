@@ -1,4 +1,9 @@
-"""`ManifestDemand` on PostgreSQL."""
+"""Tracks, in PostgreSQL, the demand for a new cluster manifest.
+
+Manifests are numbered. The only row of `awaited_manifest` has the number that a caller waits for,
+and the number of the last manifest that was stored. A *writer* is a process that stores manifests
+in the bucket. Writers take *turns*, so that one at a time meets the demand.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -103,6 +108,11 @@ class SqlManifestDemand:
         return await self._database.scalar(_OVERDUE) or 0.0
 
     async def claim(self) -> str | None:
+        """Takes the turn to write a manifest, and returns the cluster id.
+
+        Returns None if no manifest is wanted, or if another writer has the turn. The first call
+        creates the row, which records that the cluster has a writer.
+        """
         if (is_free := await self._database.scalar(_LOOK)) is None:
             await self._database.execute(_REGISTER)
         if not is_free:
