@@ -1,4 +1,8 @@
-"""Leader epoch cache and lineage queries (Kafka's LeaderEpochFileCache)."""
+"""Leader epoch cache and lineage queries (Kafka's LeaderEpochFileCache).
+
+A *lineage* is a leader's epochs with their start offsets. It tells valid remote segments from those
+that an unclean election gave up.
+"""
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping
@@ -29,7 +33,10 @@ class LeaderEpochEntry:
 
 
 class _Ordered(tuple[LeaderEpochEntry, ...]):
-    """The entries of a cache. Another cache takes them without checking each, since a log may have thousands."""
+    """The entries of a cache, marked as valid and in order.
+
+    Another cache copies them without checking each one, since a log may have thousands.
+    """
 
     __slots__ = ()
 
@@ -144,9 +151,9 @@ class LeaderEpochCache:
             return UNDEFINED_EPOCH, UNDEFINED_EPOCH_OFFSET
         if epoch == self._entries[-1].epoch:
             return epoch, log_end_offset
-        higher = bisect_right(self._entries, epoch, key=lambda entry: entry.epoch)
-        floor_epoch = self._entries[higher - 1].epoch if higher else epoch
-        return floor_epoch, self._entries[higher].start_offset
+        next_index = bisect_right(self._entries, epoch, key=lambda entry: entry.epoch)
+        floor_epoch = self._entries[next_index - 1].epoch if next_index else epoch
+        return floor_epoch, self._entries[next_index].start_offset
 
     def epoch_for_offset(self, offset: int) -> int | None:
         """Return the epoch in which an offset was written; none below the first entry."""
@@ -156,10 +163,10 @@ class LeaderEpochCache:
     def entries_in_range(
         self, start_offset: int, end_offset_exclusive: int
     ) -> tuple[LeaderEpochEntry, ...]:
-        """Return the entries that cover a range of offsets; the first one raised to its start.
+        """Return the entries that cover a range of offsets, with the first moved up to `start_offset`.
 
-        A start of -1 leaves the entries as they are, from the beginning on
-        (`epochEntriesInRange`, Kafka's RLMCopyTask).
+        A start of -1 leaves the entries as they are, from the beginning on (`epochEntriesInRange`,
+        Kafka's RLMCopyTask).
         """
         copy = LeaderEpochCache()
         copy._entries = list(self._entries)
@@ -172,7 +179,10 @@ class LeaderEpochCache:
 
 
 def build_filtered_leader_epoch_map(leader_epochs: Mapping[int, int]) -> dict[int, int]:
-    """Return epoch -> start offset without epochs that hold no record, ascending (Kafka's RLMExpirationTask)."""
+    """Return epoch -> start offset, ascending, without the epochs that hold no record.
+
+    An epoch holds none if the next one starts at the same offset (Kafka's RLMExpirationTask).
+    """
     filtered: dict[int, int] = {}
     previous: int | None = None
     for epoch in sorted(leader_epochs):
@@ -206,8 +216,9 @@ def find_highest_remote_offset(
     Args:
         cache: The leader's epochs.
         log_end_offset: End of the leader's log.
-        highest_offset_for_epoch: Highest offset ever finished per epoch. A caller that must await
-            it goes through the epochs downward and uses `bound_highest_remote_offset` itself.
+        highest_offset_for_epoch: Gives the highest offset of any finished copy in an epoch, as a
+            function or a mapping. A caller whose lookup is asynchronous must instead go through the
+            epochs downward and use `bound_highest_remote_offset` itself.
     """
     find = highest_offset_for_epoch
     if isinstance(find, Mapping):
@@ -234,24 +245,31 @@ def is_segment_within_leader_epochs(
         lineage: The leader's epochs as `build_filtered_leader_epoch_map` returns them. Its first
             entry may have been raised by deletions, so a segment may reach below that entry.
     """
-    segment = build_filtered_leader_epoch_map(segment_leader_epochs)
-    if not segment or not lineage or end_offset >= log_end_offset:
+    segment_epochs = build_filtered_leader_epoch_map(segment_leader_epochs)
+    if not segment_epochs or not lineage or end_offset >= log_end_offset:
         return False
-    first_epoch = next(iter(lineage))
-    inside = [LeaderEpochEntry(*item) for item in segment.items() if item[0] >= first_epoch]
-    if not inside or inside[0].epoch not in lineage:
+    first_lineage_epoch = next(iter(lineage))
+    # The segment's epochs below the lineage's first are ignored: deletions may have dropped them.
+    comparable = [
+        LeaderEpochEntry(*item) for item in segment_epochs.items() if item[0] >= first_lineage_epoch
+    ]
+    if not comparable or comparable[0].epoch not in lineage:
         return False
-    if inside[0].epoch != first_epoch and inside[0].start_offset < lineage[inside[0].epoch]:
+    # The segment must not begin an epoch before the lineage does, except the lineage's first.
+    if (
+        comparable[0].epoch != first_lineage_epoch
+        and comparable[0].start_offset < lineage[comparable[0].epoch]
+    ):
         return False
-    expected = [
+    later_lineage = [
         LeaderEpochEntry(epoch, start_offset)
         for epoch, start_offset in lineage.items()
-        if epoch > inside[0].epoch
+        if epoch > comparable[0].epoch
     ]
     # The segment's remaining epochs must be consecutive entries of the lineage, and the next entry
     # must start after the segment.
-    rest = inside[1:]
-    if rest != expected[: len(rest)]:
+    later_in_segment = comparable[1:]
+    if later_in_segment != later_lineage[: len(later_in_segment)]:
         return False
-    following = expected[len(rest) : len(rest) + 1]
-    return not following or end_offset < following[0].start_offset
+    next_entry = later_lineage[len(later_in_segment) : len(later_in_segment) + 1]
+    return not next_entry or end_offset < next_entry[0].start_offset

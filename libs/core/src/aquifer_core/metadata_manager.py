@@ -159,8 +159,9 @@ class RemoteLogMetadataManager(ABC):
     async def next_segment_with_txn_index(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """First finished segment of the epoch at or after `offset` in an unbroken chain that may
-        have a transaction index.
+        """Returns the epoch's first finished segment from `offset` on that may have a transaction index.
+
+        The search follows only an unbroken chain of segments, and returns None at its end.
         """
 
     @abstractmethod
@@ -173,8 +174,8 @@ class RemoteLogMetadataManager(ABC):
     ) -> RemoteLogSegmentMetadata | None:
         """First finished segment in the lineage whose max timestamp is at or after `timestamp_ms`.
 
-        A segment that leaves the lineage counts if its part in the lineage reaches `min_end_offset`. The
-        caller searches only that part.
+        A segment that is only partly in the lineage, after an unclean election, counts if that part
+        reaches `min_end_offset`. The caller searches only that part.
 
         Args:
             lineage: leader epoch -> start offset of the leader's epoch cache.
@@ -250,7 +251,7 @@ class RemoteLogMetadataManager(ABC):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """Returns the run of segments that starts at an offset. Idempotent.
+        """Returns the run (consecutive finished segments) that starts at an offset. Idempotent.
 
         The default looks up one segment after another. It always reports that there may be transactions, because
         only a listing of the whole log could rule them out.
@@ -280,7 +281,7 @@ class RemoteLogMetadataManager(ABC):
     async def record_deletions(
         self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
     ) -> bool:
-        """Takes a step of their deletion for up to 500 segments, all or none. Idempotent.
+        """Records the start or the end of the deletion of up to 500 segments, all or none. Idempotent.
 
         The default declines, because separate updates cannot be all or none.
 
@@ -288,17 +289,18 @@ class RemoteLogMetadataManager(ABC):
             False if nothing was changed, so that the caller must update the segments one by one.
 
         Raises:
-            StaleLeaderEpochError: A later leader than that of `kafka_leader_epoch` has reported the
-                partition as tiered, or a higher epoch than `leader_epoch` has been seen.
+            StaleLeaderEpochError: A later leader than that of `step.kafka_leader_epoch` has
+                reported the partition as tiered, or a higher epoch than `step.leader_epoch` has
+                been seen.
         """
         return False
 
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition
     ) -> RecordedLogStart | None:
-        """Returns `earliest_log_offset` with the leader epoch that recorded it, which may take longer.
+        """Returns the recorded log start offset with the leader epoch that recorded it, or None.
 
-        The default reports the epoch as unknown.
+        It may take longer than `earliest_log_offset`. The default reports the epoch as unknown.
         """
         offset = await self.earliest_log_offset(topic_id_partition)
         return None if offset is None else RecordedLogStart(offset=offset)
@@ -306,10 +308,11 @@ class RemoteLogMetadataManager(ABC):
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
-        """As `update_earliest_log_offset`, but also lowers the log start offset if it still is `recorded`. Idempotent.
+        """Raises the recorded log start to `offset`, or lowers it if it still is `recorded`. Idempotent.
 
-        A leader calls it to withdraw the log start of an abandoned lineage. The default cannot lower the offset, so
-        callers still limit a recorded start with `RecordedLogStart.within`.
+        A leader calls this to withdraw a log start that belongs to a lineage which an unclean
+        election gave up. The default cannot lower the offset, so callers still limit a recorded
+        start with `RecordedLogStart.within`.
 
         Raises:
             StaleLeaderEpochError: a higher leader epoch has been seen for the partition.

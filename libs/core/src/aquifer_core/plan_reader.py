@@ -30,16 +30,16 @@ class PlanReader:
             next_segment=plan.next_segment,
         )
         is_whole = last_offset == plan.segment.end_offset
-        kept = stream if is_whole else batches_until(stream, last_offset)
-        async with closing(stream), closing(kept):
-            async for piece in kept:
+        readable = stream if is_whole else batches_until(stream, last_offset)
+        async with closing(stream), closing(readable):
+            async for piece in readable:
                 yield piece
 
     async def offset_after_gap(self, plan: FetchPlan) -> int | None:
-        """Returns the offset at which to continue after `records` yielded nothing because the
-        segment has no batch left.
+        """Returns the offset at which to continue after `records` has yielded nothing for a plan.
 
-        Returns None if there is a batch, but it is larger than the plan's `max_bytes`.
+        That is the offset after the segment's readable part, if the segment has no batch left.
+        Returns None if it has a batch, which was larger than the plan's `max_bytes`.
         """
         assert plan.segment is not None
         if not self.min_one_batch:

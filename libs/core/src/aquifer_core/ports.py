@@ -141,11 +141,10 @@ class RemoteStorageManager(ABC):
     async def delete_remains(  # noqa: B027 - plugins need not override it
         self, topic_id_partition: TopicIdPartition, *, superseded: bool = False
     ) -> None:
-        """Erases every segment that the store still has of a partition, whole or not, if its topic
-        is deleted for good. Idempotent.
+        """Erases what the store still has of a partition whose topic is deleted for good. Idempotent.
 
-        With `superseded`, it erases a live partition's data that has no manifest and whose offsets
-        are in other segments.
+        This covers every segment, complete or not. With `superseded`, it instead erases a live
+        partition's data that has no manifest and whose offsets are in other segments.
 
         The default erases nothing, so objects that metadata does not list stay in the store.
         """

@@ -1,4 +1,8 @@
-"""The placeholder: a v2 batch with a producer's header fields and the coordinates of its records."""
+"""The placeholder: a small v2 batch that stands in a log for a batch stored in a WAL file.
+
+It has the header fields of the producer's batch, and one record with that batch's *coordinates*:
+the WAL file, the position in it, and the batch's size and CRC.
+"""
 
 import struct
 from functools import lru_cache
@@ -47,8 +51,8 @@ _CHECKED_ATTRIBUTES: Final = (
     PLACEHOLDER_MASK | CODEC_MASK | CONTROL_MASK | DELETE_HORIZON_MASK | TIMESTAMP_TYPE_MASK
 )
 _WHOLE: Final = struct.Struct(f"{BATCH_HEADER.format}{len(_PREFIX)}s{_COORDINATES.format[1:]}c")
-_UNCHECKED: Final = struct.Struct(">qiibI")
-_CHECKED: Final = struct.Struct(">" + _WHOLE.format.removeprefix(_UNCHECKED.format))
+_BEFORE_ATTRIBUTES: Final = struct.Struct(">qiibI")
+_CRC_COVERED: Final = struct.Struct(">" + _WHOLE.format.removeprefix(_BEFORE_ATTRIBUTES.format))
 _FILE: Final = struct.Struct(">qiqq")
 _FILE_AND_PLACE: Final = struct.Struct(f">{_FILE.size}sIII")
 
@@ -96,19 +100,19 @@ def make_placeholder(batch: RecordBatch, file: WalFileId, position: int) -> Reco
 
 
 def encode_placeholder(header: BatchHeader, file: WalFileId, position: int) -> bytes:
-    """As `make_placeholder`, from the batch's header."""
+    """Returns the encoded placeholder of the batch with this header, stored at `position` in `file`."""
     offset, length, leader_epoch, magic, crc, attributes = header[:6]
-    delta, base_ms, max_ms, producer_id, producer_epoch, sequence, _ = header[6:]
+    last_offset_delta, base_ms, max_ms, producer_id, producer_epoch, sequence, _ = header[6:]
     wal_epoch, broker_id, broker_epoch, file_sequence = file
-    checked = _CHECKED.pack(
+    crc_covered = _CRC_COVERED.pack(
         attributes & ~CODEC_MASK | PLACEHOLDER_MASK,
-        delta,
+        last_offset_delta,
         base_ms,
         max_ms,
         producer_id,
         producer_epoch,
         sequence,
-        1,
+        1,  # record count
         _PREFIX,
         wal_epoch,
         broker_id,
@@ -119,16 +123,22 @@ def encode_placeholder(header: BatchHeader, file: WalFileId, position: int) -> b
         crc,
         _SUFFIX,
     )
-    return _UNCHECKED.pack(offset, _LENGTH, leader_epoch, magic, crc32c(checked)) + checked
+    return (
+        _BEFORE_ATTRIBUTES.pack(offset, _LENGTH, leader_epoch, magic, crc32c(crc_covered))
+        + crc_covered
+    )
 
 
 def parse_placeholder(data: bytes) -> RecordBatch:
-    """Checks that `PLACEHOLDER_BYTES` bytes are what `make_placeholder` returns, so that every log can append them.
+    """Returns the placeholder in exactly `PLACEHOLDER_BYTES` bytes, after validating it.
+
+    It must be one that `make_placeholder` could return, so that every log can append it.
 
     Raises:
         InvalidRequestError: The bytes are not such a placeholder.
     """
     fields = _WHOLE.unpack(data)
+    # The 13 fields of a batch header come first, and then the record with the coordinates.
     header, (prefix, *file, _, size_bytes, _, suffix) = fields[:13], fields[13:]
     _, length, _, magic, crc, attributes, delta, _, _, producer, epoch, sequence, count = header
     if (length, magic, count, prefix, suffix) != (_LENGTH, MAGIC, 1, _PREFIX, _SUFFIX):
@@ -140,6 +150,7 @@ def parse_placeholder(data: bytes) -> RecordBatch:
     elif delta < 0 or not BATCH_HEADER_BYTES <= size_bytes < 2**31:
         problem = "an invalid number of records or bytes"
     elif (epoch < 0 or sequence < 0) if producer >= 0 else attributes & TRANSACTIONAL_MASK:
+        # A producer id needs an epoch and a sequence, and a transaction needs a producer id.
         problem = "an invalid producer"
     elif min(file) < 0:
         problem = "an invalid file name"
@@ -154,7 +165,7 @@ def coordinates_of(placeholder: RecordBatch) -> Coordinates:
 
 
 def encoded_coordinates(placeholder: bytes) -> bytes:
-    """As `coordinates_of(...).encode()`, without decoding anything."""
+    """Returns the encoded coordinates within an encoded placeholder, without decoding anything."""
     return placeholder[_COORDINATES_POSITION : _COORDINATES_POSITION + _COORDINATES.size]
 
 
@@ -164,7 +175,10 @@ def logical_size(batch: RecordBatch) -> int:
 
 
 def append_materialised(target: bytearray, placeholder: RecordBatch, stored: Buffer) -> None:
-    """Appends the batch that a classic log would hold in place of a placeholder.
+    """Appends to `target` the real batch that a placeholder stands for, as a classic log would hold it.
+
+    `stored` is the batch as read from the WAL file. It gets the placeholder's offset, leader epoch
+    and any log append time.
 
     Raises:
         CorruptRecordError: `stored` is not the batch that was committed.

@@ -60,7 +60,9 @@ class Round(NamedTuple):
             yield LogKey(entry[:KEY_BYTES]), entry[KEY_BYTES:]
 
     def runs(self) -> Iterator[bytes]:
-        """Yields the round's entries in order, each after the key of its log, and consecutive batches as one string.
+        """Yields the round's body in order, in pieces in which each entry follows the key of its log.
+
+        A piece is either a run of consecutive batch entries, or one entry of another kind.
 
         Raises:
             CorruptDataError: An entry is incomplete, or of an unknown kind.
@@ -89,6 +91,7 @@ def decode_rounds(data: bytes) -> Sequence[Round]:
                 f"the journal has a round of format {data[start]}; upgrade this service",
                 reason=ErrorReason.SCHEMA_MISMATCH,
             )
+        # A truncated header is padded, so that it fails the check for an incomplete round below.
         header = data[start : start + _HEADER.size].ljust(_HEADER.size, b"\xff")
         _, sequence, term, wal_epoch, previous_hash, size = _HEADER.unpack(header)
         encoded = data[start : (start := start + _HEADER.size + size)]

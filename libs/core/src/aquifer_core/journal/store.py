@@ -161,11 +161,13 @@ class JournalStore(Protocol):
         impediment: str = "",
         shards: ShardClaim | None = None,
     ) -> Shards:
-        """Renews a process's leases, and gives it the shards without an owner, unless it has an
-        impediment and another process has none.
+        """Renews a coordinator process's leases, gives it shards without an owner, and returns all shards.
 
-        With `shards`, it gets only those that it wants, and each report's problem replaces
-        `problem`. Without, it wants the only shard, and is refused if there are several.
+        A process that states an `impediment` gets no shard while another process has no impediment.
+
+        With `shards`, the process gets only the shards that it wants, and the problem in each
+        shard's report replaces `problem`. Without `shards`, it wants the only shard, and is refused
+        if there are several.
         """
 
     async def release(self, lease: Lease) -> None:
@@ -178,8 +180,10 @@ class JournalStore(Protocol):
         """
 
     async def require_round(self, shard: int, sequence: int) -> None:
-        """Marks the database as outdated if it lacks a round that it once had, or that round's
-        shard, and raises DATABASE_OUTDATED.
+        """Checks that the database still has a round that it once had.
+
+        If it lacks the round or its shard, this marks the database as outdated and raises
+        DATABASE_OUTDATED.
         """
 
     def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round]:
@@ -192,15 +196,16 @@ class JournalStore(Protocol):
         """
 
     async def brief_logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
-        """As `logs`, but a snapshot of over a kilobyte is replaced by a stub that states its size."""
+        """Reads checkpointed logs as `logs` does, but without large producer snapshots.
+
+        A snapshot of over a kilobyte is replaced by a stub that states its size.
+        """
 
     async def quiet_logs(self, shard: int, quiet_ms: int) -> Sequence[LogKey]:
         """Names some logs that have producers, none of which was stored in the last `quiet_ms`."""
 
     async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
-        """Reads, for one log after the other, the first chunks that end after its offset, until a
-        size limit is reached.
-        """
+        """Reads each log's first chunks that end after its given offset, log by log, up to a size limit."""
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
         """Stores a checkpoint, and drops the rounds and chunks that it makes needless."""

@@ -74,7 +74,11 @@ class ProducerEntry:
         return None
 
     def is_continued_by(self, batch: RecordBatch) -> bool:
-        """Whether a client's batch is plainly the next one: no check can refuse it, and it begins no transaction."""
+        """Whether a client's batch is plainly the producer's next one, which no check can refuse.
+
+        It must have the same epoch and the next sequence, and be transactional exactly if a
+        transaction is open. So it never begins a transaction.
+        """
         header = batch.header
         return (
             bool(self.batches)
@@ -94,27 +98,34 @@ class ProducerEntry:
         )
 
     def snapshot_fields(self) -> ProducerFields:
-        """As `to_snapshot`, in plain tuples."""
+        """Returns the producer's snapshot entry, earlier batches and transaction outcome as plain tuples.
+
+        The entry has the fields of `ProducerSnapshotEntry` and holds the last batch. Each earlier
+        batch is its last sequence, last offset, offset delta and timestamp.
+        """
         batches = [
-            (sequence, offset, offset - first_offset, time_ms)
-            for _, sequence, first_offset, offset, time_ms in self.batches
+            (last_sequence, last_offset, last_offset - first_offset, time_ms)
+            for _, last_sequence, first_offset, last_offset, time_ms in self.batches
         ]
-        sequence, offset, delta, _ = batches.pop() if batches else (-1, -1, 0, -1)
-        own = (
+        last_sequence, last_offset, offset_delta, _ = batches.pop() if batches else (-1, -1, 0, -1)
+        entry_fields = (
             self.producer_id,
             self.epoch,
-            sequence,
-            offset,
-            delta,
+            last_sequence,
+            last_offset,
+            offset_delta,
             self.last_timestamp_ms,
             self.coordinator_epoch,
             -1 if self.txn_first_offset is None else self.txn_first_offset,
         )
-        return own, batches, self.txn_committed
+        return entry_fields, batches, self.txn_committed
 
     @classmethod
     def from_snapshot(cls, producer: StoredProducer) -> ProducerEntry:
-        """The entry that a snapshot describes."""
+        """Builds a producer's state from its snapshot entry and earlier batches.
+
+        In a snapshot, a negative offset means that there is no open transaction, or no known batch.
+        """
         stored = producer.entry
         entry = cls(
             producer_id=stored.producer_id,
@@ -126,14 +137,21 @@ class ProducerEntry:
             entry.txn_first_offset = stored.current_txn_first_offset
             entry.txn_committed = producer.committed
         if stored.last_offset >= 0:
-            last = StoredBatch(
+            last_batch = StoredBatch(
                 stored.last_sequence, stored.last_offset, stored.offset_delta, stored.timestamp_ms
             )
             entry.batches.extend(
                 BatchMetadata(
-                    _sequence_before(sequence, delta), sequence, offset - delta, offset, time_ms
+                    _sequence_before(last_sequence, offset_delta),
+                    last_sequence,
+                    last_offset - offset_delta,
+                    last_offset,
+                    time_ms,
                 )
-                for sequence, offset, delta, time_ms in (*producer.earlier_batches, last)
+                for last_sequence, last_offset, offset_delta, time_ms in (
+                    *producer.earlier_batches,
+                    last_batch,
+                )
             )
         return entry
 

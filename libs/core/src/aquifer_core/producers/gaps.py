@@ -13,6 +13,7 @@ def has_sequence_gap(entry: ProducerEntry | None, batch: RecordBatch) -> bool:
     """Whether earlier batches of an idempotent producer are missing."""
     if entry is None or entry.epoch < batch.producer_epoch:
         return batch.base_sequence != 0
+    # Sequences wrap at 2^31, so a batch is ahead if it leads by less than half of that range.
     is_ahead = 0 < (batch.base_sequence - entry.last_sequence) % 2**31 < 2**30
     is_next = is_next_sequence(entry.last_sequence, batch.base_sequence)
     return entry.epoch == batch.producer_epoch and is_ahead and not is_next
@@ -27,18 +28,20 @@ class UnknownProducers:
         self._lowest_refused: dict[Hashable, tuple[int, Hashable]] = {}
 
     def is_oldest(self, partition: Hashable, batch: RecordBatch, stored: Hashable) -> bool:
-        """Whether a batch is an unknown producer's oldest outstanding one, and may be accepted
-        although its sequence is not 0.
+        """Whether a batch is an unknown producer's oldest outstanding one, and may be accepted.
 
-        Producers retry in order, so the lowest sequence is accepted when it comes from a second
-        place in storage. A batch whose predecessor failed at the sending broker must not get here.
+        The batch's sequence need not be 0. `stored` identifies the place in storage of this attempt
+        to send the batch. Producers retry in order, so the lowest sequence seen is refused at
+        first, and accepted when a retry brings it again from another place.
+
+        A batch whose predecessor failed at the sending broker must not be passed to this method.
         """
-        refused, seen = self._lowest_refused, (batch.base_sequence, stored)
+        refused, attempt = self._lowest_refused, (batch.base_sequence, stored)
         key = (partition, batch.producer_id, batch.producer_epoch)
-        sequence, earlier = refused.setdefault(key, seen)
-        if batch.base_sequence < sequence:
-            refused[key] = seen
-        elif batch.base_sequence == sequence and stored != earlier:
+        lowest_sequence, refused_place = refused.setdefault(key, attempt)
+        if batch.base_sequence < lowest_sequence:
+            refused[key] = attempt
+        elif batch.base_sequence == lowest_sequence and stored != refused_place:
             del refused[key]
             return True
         if len(refused) > _REMEMBERED:

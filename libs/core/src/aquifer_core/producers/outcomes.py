@@ -1,7 +1,7 @@
 """What a segment says by itself about the transactions that are open at its end.
 
-A transaction index has an abort only in the segment with its marker, so a loss there would reveal
-the records in earlier ones.
+A transaction index lists an abort only in the segment that has its marker. Losing that segment
+would therefore reveal the aborted records in earlier segments.
 """
 
 from collections import defaultdict
@@ -25,14 +25,17 @@ class OpenAtEnd(NamedTuple):
 
 
 def open_at_end(snapshot: bytes, end_offset: int) -> OpenAtEnd:
-    """Reads the producer snapshot of the segment with this last offset.
+    """Returns the aborted and the undecided open transactions in a segment's producer snapshot.
+
+    `end_offset` is the segment's last offset. Each transaction is given as if an abort marker came
+    right after the segment.
 
     Raises:
         CorruptIndexError: The snapshot is corrupt.
     """
-    found = defaultdict(list)
+    by_committed = defaultdict(list)
     for _, producer_id, first_offset, committed in open_transactions(snapshot):
-        found[committed].append(
+        by_committed[committed].append(
             AbortedTransaction(
                 producer_id=producer_id,
                 first_offset=first_offset,
@@ -40,7 +43,7 @@ def open_at_end(snapshot: bytes, end_offset: int) -> OpenAtEnd:
                 last_stable_offset=-1,
             )
         )
-    return OpenAtEnd(tuple(found[False]), tuple(found[None]))
+    return OpenAtEnd(tuple(by_committed[False]), tuple(by_committed[None]))
 
 
 def distinct_transactions(entries: Iterable[AbortedTransaction]) -> list[AbortedTransaction]:

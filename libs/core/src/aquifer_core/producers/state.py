@@ -21,7 +21,7 @@ from aquifer_core.producers.errors import (
 from aquifer_core.producers.table import ProducerTable
 from aquifer_core.producers.values import AppendedBatch, AppendOrigin
 
-_SEQUENCES: Final = 2**31 - 1
+_SEQUENCE_MASK: Final = 2**31 - 1
 _ATTRIBUTES: Final = int(Field.ATTRIBUTES)
 
 
@@ -50,8 +50,9 @@ class CompletedTransaction(NamedTuple):
 class ProducerState:
     """State of all producers of a log for all records below `map_end_offset`.
 
-    Producers are kept packed. `get` and `entries` unpack them for good, so code that may meet many
-    uses `peek` and `summaries`.
+    Producers are kept packed in a table, where a producer's *own row* has the fields of a
+    `ProducerSummary`. `get` and `entries` unpack producers permanently, so code that may meet many
+    producers uses `peek` and `summaries`.
     """
 
     def __init__(self, map_end_offset: int = 0, entries: Iterable[StoredProducer] = ()) -> None:
@@ -76,7 +77,7 @@ class ProducerState:
         return state
 
     def load(self, snapshot: bytes) -> Iterator[None]:
-        """Fills an empty state as `from_snapshot` does, and yields after every few milliseconds of work."""
+        """Fills an empty state from a snapshot, and yields after every few milliseconds of work."""
         opened: dict[int, int] = {}
         yield from self._table.load(bytes(snapshot), opened)
         self._ongoing = {first_offset: producer_id for producer_id, first_offset in opened.items()}
@@ -95,11 +96,10 @@ class ProducerState:
         return self._table.changed_bytes
 
     def take_changes(self) -> bytes:
-        """Returns a snapshot of the producers that have changed since the last call or
-        `forget_changes`, or empty bytes.
+        """Returns a snapshot of the producers that have changed, or empty bytes if none has.
 
-        Removals are not recorded: the snapshots together give the last state of every producer,
-        also of an expired one.
+        Changes count from the last call, or from `forget_changes`. Removals are not recorded, so
+        the snapshots together give the last state of every producer, also of an expired one.
         """
         return snapshot_of([rows]) if (rows := self._table.take_changes()) else b""
 
@@ -149,12 +149,12 @@ class ProducerState:
         attributes, _, _, _, producer_id, epoch, sequence, _ = batch.header[_ATTRIBUTES:]
         if (row := self._table.own_row(producer_id)) is None:
             return sequence == 0 and producer_id >= 0 and not attributes & TRANSACTIONAL_MASK
-        _, own_epoch, last_sequence, last_offset, _, _, _, begun = row
+        _, known_epoch, last_sequence, last_offset, _, _, _, txn_first_offset = row
         return (
             last_sequence + 1 == sequence
-            and own_epoch == epoch
-            and last_offset >= 0
-            and bool(attributes & TRANSACTIONAL_MASK) is (begun >= 0)
+            and known_epoch == epoch
+            and last_offset >= 0  # A batch of this epoch is known.
+            and bool(attributes & TRANSACTIONAL_MASK) is (txn_first_offset >= 0)
         )
 
     def check(
@@ -207,7 +207,7 @@ class ProducerState:
                 is_transactional=bool(attributes & TRANSACTIONAL_MASK),
             )
             return None
-        entry = self._entry_in(producer_id, epoch)
+        entry = self._entry_at_epoch(producer_id, epoch)
         entry.last_timestamp_ms = timestamp_ms
         # Kafka's cleaner may have removed the marker, and kept its batch for the producer epoch.
         completed = None if marker is None else self._end_transaction(entry, marker, last_offset)
@@ -224,10 +224,14 @@ class ProducerState:
         *,
         is_transactional: bool,
     ) -> None:
-        """As `apply`, for the header fields of a data batch that has a producer id."""
+        """Applies an appended data batch that has a producer id, given its header fields.
+
+        It records the batch for its producer, and opens a transaction if the batch begins one.
+        """
         table, first_offset, last_offset = self._table, offsets.start, offsets.stop - 1
         self.map_end_offset = last_offset + 1
-        # The general path below makes room for a new producer, and clamps a negative epoch.
+        # The fast path updates the packed rows. Only the general path below makes room for a new
+        # producer, and clamps a negative epoch.
         if (
             epoch >= 0
             and (len(table) < PRODUCERS_PER_PARTITION.most or producer_id in table)
@@ -240,12 +244,15 @@ class ProducerState:
                 is_transactional=is_transactional,
             )
         ):
+            # A row's last field is its transaction's first offset, which this batch may have set.
             if is_transactional and (row := table.own_row(producer_id)) and row[-1] == first_offset:
                 self._ongoing[first_offset] = producer_id
             return
-        entry = self._entry_in(producer_id, epoch)
+        entry = self._entry_at_epoch(producer_id, epoch)
         entry.last_timestamp_ms = timestamp_ms
-        last_sequence = -1 if sequence < 0 else (sequence + last_offset - first_offset) & _SEQUENCES
+        last_sequence = (
+            -1 if sequence < 0 else (sequence + last_offset - first_offset) & _SEQUENCE_MASK
+        )
         entry.batches.append(
             BatchMetadata(sequence, last_sequence, first_offset, last_offset, timestamp_ms)
         )
@@ -291,9 +298,10 @@ class ProducerState:
         return self._table.remove_until(now_ms - expiration_ms)
 
     def make_room(self) -> bool:
-        """Expires the oldest producers if the limit is near, and returns whether it was. Call it in the background.
+        """Expires the oldest producers if their number is near the limit, and returns whether it was.
 
-        An append at the limit does the same, but one producer's batches may then scan many logs at once.
+        Call it in the background. An append at the limit expires producers too, but one producer's
+        batches may then cause a scan of many logs at once.
         """
         if is_near := len(self._table) > PRODUCERS_PER_PARTITION.most * 24 // 25:
             self._expire_oldest()
@@ -305,7 +313,11 @@ class ProducerState:
             first: last for first, last in self._unreplicated.items() if last >= log_start_offset
         }
 
-    def _entry_in(self, producer_id: int, epoch: int) -> ProducerEntry:
+    def _entry_at_epoch(self, producer_id: int, epoch: int) -> ProducerEntry:
+        """Returns a producer's entry, advanced to `epoch` unless its own epoch is higher.
+
+        For a new producer it creates an entry, after making room if the table is full.
+        """
         if (entry := self._table.read(producer_id)) is None:
             if len(self._table) >= PRODUCERS_PER_PARTITION.most:
                 self._expire_oldest()
@@ -315,13 +327,16 @@ class ProducerState:
         return entry
 
     def _expire_oldest(self) -> None:
-        """Frees a tenth of the limit, since a client can invent producer ids.
+        """Removes producers without an open transaction, until a tenth of the limit is free.
 
-        Goes by offset, which a client cannot choose. Transactional producers, whose epochs fence, go last.
+        The limit exists because a client can invent producer ids. Those with the lowest last offset
+        go first, since a client cannot choose offsets. Transactional producers go last, because
+        their epochs fence older instances.
         """
-        idle = [
-            (coordinator_epoch >= 0, last_offset, place, producer_id)
-            for place, (
+        # A producer has a coordinator epoch once it has had a transaction marker.
+        removal_order = [
+            (coordinator_epoch >= 0, last_offset, table_position, producer_id)
+            for table_position, (
                 producer_id,
                 _,
                 _,
@@ -329,17 +344,21 @@ class ProducerState:
                 _,
                 _,
                 coordinator_epoch,
-                begun,
+                txn_first_offset,
             ) in enumerate(self._table.own_rows())
-            if begun < 0
+            if txn_first_offset < 0
         ]
-        idle.sort()
+        removal_order.sort()
         excess = len(self._table) - PRODUCERS_PER_PARTITION.most * 9 // 10
-        self._table.remove([producer_id for *_, producer_id in idle[:excess]])
+        self._table.remove([producer_id for *_, producer_id in removal_order[:excess]])
 
     def _end_transaction(
         self, entry: ProducerEntry, marker: EndTxnMarker, marker_offset: int
     ) -> CompletedTransaction | None:
+        """Applies a marker to a producer; returns the transaction that it ends, or None if none was open.
+
+        The transaction counts as unreplicated until the high watermark passes the marker.
+        """
         entry.coordinator_epoch = max(entry.coordinator_epoch, marker.coordinator_epoch)
         first_offset, entry.txn_first_offset = entry.txn_first_offset, None
         entry.txn_committed = None
@@ -371,6 +390,10 @@ def _check_coordinator(entry: ProducerEntry, marker: EndTxnMarker) -> None:
 
 
 def _check_sequence(entry: ProducerEntry, batch: RecordBatch) -> None:
+    """Raises unless the batch has the next sequence, or sequence 0 in a new producer epoch.
+
+    A producer whose epoch is not known may send any sequence.
+    """
     first = batch.base_sequence
     if entry.epoch < 0:
         return
@@ -387,6 +410,7 @@ def _check_sequence(entry: ProducerEntry, batch: RecordBatch) -> None:
 
 
 def _check_transaction(entry: ProducerEntry, batch: RecordBatch) -> None:
+    """Raises if the producer has an open transaction that the batch cannot be part of."""
     if entry.txn_first_offset is None:
         return
     if batch.is_transactional and batch.producer_epoch > entry.epoch:
