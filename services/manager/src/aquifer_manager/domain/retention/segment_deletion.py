@@ -1,4 +1,8 @@
-"""Deletes one remote segment: metadata first, then the objects, then metadata again (Kafka's RemoteLogManager)."""
+"""Deletes remote segments in three steps, as Kafka's RemoteLogManager does.
+
+A deletion *marks* the segment as DELETE_SEGMENT_STARTED in metadata, deletes its objects from the
+store, and then *finishes* it as DELETE_SEGMENT_FINISHED in metadata.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 
@@ -23,7 +27,10 @@ logger = structlog.get_logger(__name__)
 
 
 class SegmentDeletion:
-    """Deletes segments. Idempotent at every step, so a deletion that failed is simply tried again."""
+    """Deletes segments. Every step is idempotent, so a deletion that failed is simply tried again.
+
+    `require_store` raises if the storage service uses the wrong object store.
+    """
 
     def __init__(
         self,
@@ -65,15 +72,22 @@ class SegmentDeletion:
         await self.finish(segment, reason=reason, broker_id=broker_id, leader_epoch=leader_epoch)
 
     async def roll_back(self, segment: RemoteLogSegmentMetadata) -> None:
-        """Deletes an upload unless it was committed. Expiration deletes it once more, in case it is still in flight."""
+        """Deletes the objects of an uploaded segment, unless metadata shows that it was committed.
+
+        The segment stays marked, so expiration deletes it once more, in case the upload is still in
+        flight.
+        """
         try:
             await self.mark(
                 segment, reason=COPY_FAILED, broker_id=segment.broker_id, leader_epoch=None
             )
         except RemoteResourceNotFoundError:
-            return  # a database that does not know it proves nothing
+            return  # an unknown segment is no proof that the upload was not committed
         except InvalidStateTransitionError as error:
-            if error.metadata.get("from") != RemoteLogSegmentState.DELETE_SEGMENT_FINISHED.name:
+            may_be_committed = (
+                error.metadata.get("from") != RemoteLogSegmentState.DELETE_SEGMENT_FINISHED.name
+            )
+            if may_be_committed:
                 return
         await self.delete_objects(segment)
 
@@ -109,7 +123,12 @@ class SegmentDeletion:
     async def delete_remains(
         self, partition: TopicIdPartition, *, superseded: bool = False
     ) -> None:
-        """Deletes a partition's objects that metadata does not list, as `RemoteStorageManager` describes."""
+        """Deletes a partition's objects that metadata does not list.
+
+        By default, this erases whatever the store still has of a partition whose topic is deleted
+        for good. With `superseded`, it erases a live partition's data that has no manifest and
+        whose offsets are in other segments.
+        """
         if self._require_store:
             await self._require_store()
         await self._storage.delete_remains(partition, superseded=superseded)
@@ -134,7 +153,10 @@ class SegmentDeletion:
         reason: str,
         leader: Assignment | None = None,
     ) -> bool:
-        """Like `mark` for up to 500 segments of a partition. False if the caller must mark them one by one."""
+        """Moves up to 500 segments of one partition to DELETE_SEGMENT_STARTED, all or none.
+
+        Returns False if nothing was changed, so that the caller must mark the segments one by one.
+        """
         state = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
         return await self._move_all(segments, state, reason, leader)
 
@@ -145,7 +167,11 @@ class SegmentDeletion:
         reason: str,
         leader: Assignment | None = None,
     ) -> bool:
-        """Like `finish` for up to 500 segments of a partition. False if the caller must finish them one by one."""
+        """Moves up to 500 segments of one partition to DELETE_SEGMENT_FINISHED, all or none.
+
+        Their objects must be deleted already. Returns False if nothing was changed, so that the
+        caller must finish the segments one by one.
+        """
         if not await self._move_all(
             segments, RemoteLogSegmentState.DELETE_SEGMENT_FINISHED, reason, leader
         ):
@@ -161,6 +187,10 @@ class SegmentDeletion:
         reason: str,
         leader: Assignment | None,
     ) -> bool:
+        """Records a new state for segments of one partition in one request to metadata.
+
+        Returns False if metadata changed nothing, because each segment needs its own update.
+        """
         if not segments:
             return True
         step = DeletionStep(
@@ -174,6 +204,7 @@ class SegmentDeletion:
         return await self._metadata.record_deletions(segments[0].topic_id_partition, ids, step)
 
     def _note_deleted(self, segment: RemoteLogSegmentMetadata, reason: str) -> None:
+        """Counts and logs a finished deletion, and tells the record of failed deletions about it."""
         topic = segment.topic_id_partition.topic
         self._telemetry.count("delete.bytes", segment.segment_size_bytes, topic)
         logger.info(
@@ -193,6 +224,7 @@ class SegmentDeletion:
         broker_id: int,
         leader_epoch: int | None,
     ) -> None:
+        """Records a segment's new state in metadata. `leader_epoch` fences a replaced leader."""
         update = RemoteLogSegmentMetadataUpdate(
             segment_id=segment.segment_id,
             event_timestamp_ms=self._clock.now_ms(),

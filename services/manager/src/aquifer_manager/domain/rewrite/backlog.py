@@ -1,4 +1,10 @@
-"""Decides from a listing what to merge or compact now, and when to look again."""
+"""Decides from a listing of a partition's remote segments what to merge or compact now.
+
+It also decides when to check the partition again. The unit of a rewrite is the *stretch*: one
+finished segment, or several whose offsets overlap. A stretch's *level* is the number of times that
+its bytes were merged. `FAN_IN` adjacent stretches of one level make a merge due. A *trim* rewrites
+a single stretch without its deleted records.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -28,14 +34,19 @@ class Backlog:
     """The rewrites that a partition needs.
 
     Attributes:
-        kept_start_offset: Rewrites drop only the deleted records below it, because the trash owes the others.
+        kept_start_offset: Rewrites drop only the deleted records below this offset, because the
+            trash must be able to restore the later ones.
         compaction: The stretches that the due compaction pass covers; empty if none is due.
-        merges: The inputs of each merge that is due. A single one is rewritten without its deleted records.
-        abandoned: Outputs that were never committed.
-        undeleted: Segments that must leave the store before the compaction, so that no value outlasts its tombstone.
-        foreign: The first offset that cannot be compacted because it has a segment of another lineage.
-        waiting: What will be merged or compacted once there is more of it, or it is older.
-        copies_wanted: Nothing more becomes due before this many new segments, or `due_ms`.
+        merges: The inputs of each merge that is due. A merge with a single input is a trim.
+        abandoned: Outputs of earlier rewrites that were never committed.
+        undeleted: Segments that must leave the store before the compaction, so that no value
+            outlasts its tombstone.
+        foreign: The first offset that cannot be compacted because it has a segment of another
+            lineage.
+        waiting: The stretches that will be merged or compacted once they are more, or older.
+        copies_wanted: Nothing more becomes due before this many new segments are copied, or
+            `due_ms` is reached.
+        due_ms: The earliest time at which the partition must be checked again.
     """
 
     log: LogDescription
@@ -57,7 +68,7 @@ class Backlog:
         return self.compaction or [stretch for group in self.merges for stretch in group]
 
     def is_due(self, time_ms: int, now_ms: int) -> bool:
-        """Whether a time has come. If not, it is a time to look again."""
+        """Returns whether `time_ms` has come. If it has not, lowers `due_ms` to at most `time_ms`."""
         if time_ms > now_ms:
             self.due_ms = min(self.due_ms, time_ms)
         return time_ms <= now_ms
@@ -72,18 +83,22 @@ def plan_rewrites(
     may_merge: bool = True,
     kept_start_offset: int | None = None,
 ) -> Backlog:
-    """Plans for a partition's segments in all states, ordered by start offset.
+    """Returns the merges, the trim and the compaction that are due for a partition.
 
-    Without a trash, the kept start is the log start.
+    Args:
+        listed: The partition's segments in all states, ordered by start offset.
+        kept_start_offset: The offset from which the trash keeps deleted records. None means that
+            there is no trash, so the kept start is the log start.
     """
     stretches = find_stretches(listed, log)
-    kept = log.log_start_offset if kept_start_offset is None else kept_start_offset
-    kept = max([kept, *(first.rewrite.deleted_below for first in stretches[:1])])
+    kept_start = log.log_start_offset if kept_start_offset is None else kept_start_offset
+    # What an earlier rewrite has dropped from the first stretch cannot be kept.
+    kept_start = max([kept_start, *(first.rewrite.deleted_below for first in stretches[:1])])
     backlog = Backlog(
         log=log,
         limits=limits,
         stretches=stretches,
-        kept_start_offset=min(kept, log.log_start_offset),
+        kept_start_offset=min(kept_start, log.log_start_offset),
     )
     unfinished = [
         segment
@@ -108,32 +123,45 @@ def plan_rewrites(
 
 
 def _plan_merges(backlog: Backlog) -> None:
-    stretches, limits, at = backlog.stretches, backlog.limits, 0
-    while at < len(stretches):
-        level = stretches[at].rewrite.merges
-        if not _is_small(stretches[at], limits, _MAX_MERGES - 1):
-            at += 1
+    """Adds the merges that are due to the backlog, and notes which stretches wait for more.
+
+    A *run* is a sequence of adjacent small stretches that fit in one segment, with no level above
+    that of the first. A run is merged once it has `FAN_IN` stretches of that level. A run that does
+    not reach the last stretch cannot grow, so it is merged if it has `_MIN_LAST_MERGE` stretches.
+    """
+    stretches, limits, position = backlog.stretches, backlog.limits, 0
+    while position < len(stretches):
+        level = stretches[position].rewrite.merges
+        if not _is_small(stretches[position], limits, _MAX_MERGES - 1):
+            position += 1
             continue
-        fitting = limits.fitting(stretches, at, limits.merge_span_ms)
+        fitting = limits.fitting(stretches, position, limits.merge_span_ms)
         run = list(takewhile(lambda stretch: _is_small(stretch, limits, level), fitting))  # noqa: B023
-        peers = [number for number, stretch in enumerate(run) if stretch.rewrite.merges == level]
-        can_grow = at + len(run) == len(stretches)
-        if len(peers) >= FAN_IN:
-            group = run[: peers[-1] + 1]
+        same_level_indexes = [
+            index for index, stretch in enumerate(run) if stretch.rewrite.merges == level
+        ]
+        can_grow = position + len(run) == len(stretches)
+        if len(same_level_indexes) >= FAN_IN:
+            group = run[: same_level_indexes[-1] + 1]
         elif not can_grow and len(run) >= _MIN_LAST_MERGE:
             group = run
         else:
             if can_grow and not backlog.waiting:
                 backlog.waiting = run
-            if can_grow and not level:
+            if can_grow and not level:  # new copies have level 0, so they would join this run
                 backlog.copies_wanted = min(backlog.copies_wanted, FAN_IN - len(run))
-            at += 1
+            position += 1
             continue
         backlog.merges.append(group)
-        at += len(group)
+        position += len(group)
 
 
 def _is_small(stretch: Stretch, limits: Limits, max_merges: int) -> bool:
+    """Whether a stretch may be merged.
+
+    It must belong to the leader's log, have at most the level `max_merges`, be uncompacted, and be
+    so small that `FAN_IN` stretches of its size fit in one segment.
+    """
     return (
         stretch.is_in_lineage
         and stretch.rewrite.merges <= max_merges
@@ -143,25 +171,30 @@ def _is_small(stretch: Stretch, limits: Limits, max_merges: int) -> bool:
 
 
 def _plan_trim(backlog: Backlog, now_ms: int) -> None:
-    """Plans to rewrite the first segment without its deleted records, which would have left the
-    store had it not been merged.
+    """Plans to rewrite the first stretch without its deleted records, if that is due.
+
+    Only the output of an earlier rewrite is trimmed. Its deleted records would have left the store
+    had their segments not been merged.
     """
     if not backlog.stretches:
         return
     first = backlog.stretches[0]
-    if backlog.merges and backlog.merges[0][0] is first:
+    is_merged_anyway = backlog.merges and backlog.merges[0][0] is first
+    if is_merged_anyway:
         return
-    if not (first.rewrite.generation and first.is_in_lineage):
+    is_valid_rewrite_output = first.rewrite.generation and first.is_in_lineage
+    if not is_valid_rewrite_output:
         return
-    stored_from, interval_ms = (
+    first_stored_offset, interval_ms = (
         max(first.start, first.rewrite.deleted_below),
         trim_interval_ms(backlog.limits),
     )
-    if stored_from < backlog.kept_start_offset:
+    if first_stored_offset < backlog.kept_start_offset:
         if backlog.is_due(first.segments[0].event_timestamp_ms + interval_ms, now_ms):
             backlog.merges.insert(0, [first])
-    elif stored_from < backlog.log.log_start_offset:
-        # Nothing announces the end of the grace period, which an operator can bring forward.
+    elif first_stored_offset < backlog.log.log_start_offset:
+        # The trash still keeps the deleted records. Nothing announces the end of its grace period,
+        # which an operator can bring forward, so this sets a future time for the next check.
         backlog.is_due(now_ms + max(interval_ms, 1), now_ms)
 
 
@@ -171,7 +204,12 @@ def trim_interval_ms(limits: Limits) -> int:
 
 
 def _plan_compaction(backlog: Backlog, now_ms: int) -> None:
-    """Plans compaction by the rules of Kafka's LogCleanerManager."""
+    """Sets `backlog.compaction` if a pass is due by the rules of Kafka's LogCleanerManager.
+
+    A pass covers the clean stretches, and the dirty ones up to the first that is too young or of
+    another lineage. It is due if a delete horizon or the maximum compaction lag is reached, if
+    enough of the bytes are dirty, or if the last pass stopped inside a stretch.
+    """
     config = backlog.limits.config
     clean = list(
         takewhile(lambda stretch: stretch.is_in_lineage and not stretch.is_dirty, backlog.stretches)
@@ -194,7 +232,7 @@ def _plan_compaction(backlog: Backlog, now_ms: int) -> None:
     if (
         backlog.is_due(min(deadlines, default=LONG_MAX), now_ms)
         or size_of(dirty) >= max(1, size_of(covered) * config.min_cleanable_dirty_ratio)
-        # The last compaction ran out of memory for keys here.
+        # The last compaction ran out of memory for keys inside the first dirty stretch.
         or any(stretch.rewrite.compacted_below for stretch in dirty[:1])
     ):
         backlog.compaction = covered

@@ -1,4 +1,8 @@
-"""Reads the segments that go into a rewrite, within the byte quota."""
+"""Reads the segments that go into a rewrite, within the byte quota.
+
+A *stretch* is one finished segment, or several whose offsets overlap. Its `pieces` say from which
+segment each range of offsets is read.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
@@ -54,29 +58,33 @@ class Inputs:
     async def batches(
         self, stretches: Sequence[Stretch], from_offset: int
     ) -> AsyncGenerator[list[RecordBatch]]:
-        """Verified batches that reach an offset, each once and in order, a few MB at a time."""
-        for offsets, segment in (piece for stretch in stretches for piece in stretch.pieces()):
-            rest, size_bytes = b"", segment.segment_size_bytes
+        """Yields the stretches' batches that end at or after `from_offset`, a few MB at a time.
+
+        Each batch comes once, in offset order, and its CRC is verified.
+        """
+        for offsets, segment in (part for stretch in stretches for part in stretch.pieces()):
+            partial_batch, size_bytes = b"", segment.segment_size_bytes
             for position in range(0, size_bytes, _READ_BYTES):
                 end = min(position + _READ_BYTES, size_bytes)
                 await self.pace(end - position)
                 async with closing(
                     self._storage.fetch_log_segment(segment, position, end - 1)
-                ) as read:
-                    pieces = [piece async for piece in read]
-                if sum(map(len, pieces)) != end - position:
+                ) as stream:
+                    buffers = [part async for part in stream]
+                if sum(map(len, buffers)) != end - position:
                     raise _corrupt(segment, "is shorter than its metadata says")
-                wanted = range(max(offsets.start, from_offset), offsets.stop)
-                if len(data := b"".join([rest, *pieces])) <= _INLINE_BYTES:
-                    batches, rest = _split(data, wanted)
+                wanted_offsets = range(max(offsets.start, from_offset), offsets.stop)
+                if len(data := b"".join([partial_batch, *buffers])) <= _INLINE_BYTES:
+                    batches, partial_batch = _split(data, wanted_offsets)
                 else:
-                    batches, rest = await asyncio.to_thread(_split, data, wanted)
-                if batches and (
+                    batches, partial_batch = await asyncio.to_thread(_split, data, wanted_offsets)
+                crosses_piece_bounds = batches and (
                     batches[0].base_offset < offsets.start or batches[-1].next_offset > offsets.stop
-                ):
+                )
+                if crosses_piece_bounds:
                     raise _corrupt(segment, "has a batch across the end of a copy that it overlaps")
                 yield batches
-            if rest:
+            if partial_batch:
                 raise _corrupt(segment, "ends inside a batch")
 
     async def transactions(self, stretch: Stretch) -> Transactions:
@@ -105,13 +113,20 @@ class Inputs:
         return await optional_index(self._storage, last, index_type)
 
     async def erased_after(self, stretches: Sequence[Stretch]) -> int:
-        """Returns the highest `SegmentRewrite.erased_after` in the manifests of the stretches."""
+        """Returns the highest `SegmentRewrite.erased_after` of the stretches' segments, or 0.
+
+        That is the partition's generation before the last compaction that removed a tombstone or
+        marker from a segment. Only the manifests record it, so they are read from the store.
+        """
         compacted = [
             segment for stretch in stretches for segment in stretch.segments if segment.is_compacted
         ]
-        stored = [(await self._storage.describe_segment(segment)).metadata for segment in compacted]
+        from_manifests = [
+            (await self._storage.describe_segment(segment)).metadata for segment in compacted
+        ]
         return max(
-            (segment.rewrite.erased_after for segment in stored if segment.rewrite), default=0
+            (segment.rewrite.erased_after for segment in from_manifests if segment.rewrite),
+            default=0,
         )
 
 
@@ -128,7 +143,10 @@ async def optional_index(
 
 
 def _split(data: bytes, wanted: range) -> tuple[list[RecordBatch], bytes]:
-    """The batches that have a wanted offset, and the bytes of an incomplete last one."""
+    """Splits `data` into batches and verifies the CRCs of those that have a wanted offset.
+
+    Returns those batches, and the bytes of an incomplete batch at the end of `data`.
+    """
     batches, position = [], 0
     for batch in iter_batches(data):
         position += batch.size_bytes

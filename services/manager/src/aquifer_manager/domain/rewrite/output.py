@@ -1,4 +1,4 @@
-"""Assembles the segment that replaces others."""
+"""Assembles the output of a rewrite: the segment that replaces the input segments."""
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
@@ -37,12 +37,16 @@ class Output(SegmentFile):
         self.is_changed = self.has_transactions = False
 
     def add(self, batches: Iterable[RecordBatch], rule: BatchRule | None) -> None:
-        """Appends the batches that the rule keeps. This blocks on the scratch file."""
+        """Appends the batches as `rule` returns them, or unchanged if there is no rule.
+
+        This blocks on the scratch file.
+        """
         for batch in batches:
             self.has_transactions |= batch.is_transactional or batch.is_control
             kept = batch if rule is None else rule(batch)
             self.is_changed |= kept is not batch
             if kept is None:
+                # If the batch was an abort marker, its transaction leaves the index with it.
                 self.aborted.pop(batch.base_offset, None)
             else:
                 self.append(kept)
@@ -50,17 +54,18 @@ class Output(SegmentFile):
     def metadata(
         self, rewrite: SegmentRewrite, broker_id: int, now_ms: int
     ) -> RemoteLogSegmentMetadata:
-        """Returns the metadata under a new id.
+        """Returns the metadata of the assembled segment, with a new segment id.
 
-        It covers all offsets and leader epochs of the inputs, whatever records are left.
+        The segment covers all offsets and leader epochs of the inputs, whatever records are left.
         """
         segments = [segment for stretch in self.inputs for segment in stretch.segments]
         epochs: dict[int, int] = {}
         for segment in segments:
+            # The first segment that has an epoch decides the epoch's start offset.
             epochs = {**segment.segment_leader_epochs, **epochs}
         newest_ms = max(stretch.newest_ms for stretch in self.inputs)
         if self.is_changed and self.max_timestamp_ms >= 0:
-            newest_ms = self.max_timestamp_ms
+            newest_ms = self.max_timestamp_ms  # the inputs' newest record may have been dropped
         oldest_ms = min(stretch.rewrite.oldest_timestamp_ms for stretch in self.inputs)
         return RemoteLogSegmentMetadata(
             segment_id=RemoteLogSegmentId.generate(segments[0].topic_id_partition),

@@ -1,7 +1,7 @@
-"""Puts one segment in the place of others: begin, upload, commit.
+"""Replaces remote segments (the inputs) with one new segment (the output): begin, upload, commit.
 
-After any failure the output is rolled back. That needs no knowledge of the outcome, because
-metadata refuses to roll back a committed one.
+After any failure the output is rolled back. That is safe even if the outcome of the commit is
+unknown, because metadata refuses to roll back a committed output.
 """
 
 from collections.abc import Awaitable, Callable
@@ -48,11 +48,15 @@ class Replacer:
     ) -> RemoteLogSegmentMetadata:
         """Uploads the output, commits it in place of the inputs, and returns its finished metadata.
 
+        The replaced inputs stay in the store for `keep_inputs_ms`.
+
         Raises:
-            AquiferError: Either the inputs or the output serve the offsets; a listing shows which.
+            AquiferError: A step failed. The commit may still have succeeded, so either the inputs
+                or the output serve the offsets; a listing shows which.
         """
         if self._require_store:
             await self._require_store()
+        # Metadata allots the generation with which the output must be uploaded.
         replacement = replacement.at(await self._metadata.begin_replacement(replacement))
         output = replacement.output
         try:
@@ -86,9 +90,9 @@ class Replacer:
         await self._deletion.roll_back(output)
 
     async def delete_superseded(self, partition: TopicIdPartition) -> bool:
-        """Deletes the stray copies of a compacted partition's segments.
+        """Deletes a compacted partition's data that has no manifest and that other segments cover.
 
-        Returns False if something forbids compaction for now.
+        Returns False, and deletes nothing, if metadata forbids compaction for now.
         """
         if await self.obstacle(partition, compacts=True):
             return False

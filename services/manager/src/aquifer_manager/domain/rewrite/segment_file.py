@@ -44,7 +44,10 @@ class SegmentFile:
         self.size_bytes += self._file.write(batch.data)
 
     def data(self, *, producer_snapshot: bytes | None, leader_epochs: bytes) -> LogSegmentData:
-        """The parts to upload, given the producers and the leader epochs at the segment's end."""
+        """Returns the segment and its indexes for the upload, once all batches are appended.
+
+        The arguments are the producer snapshot and the leader epochs at the segment's end.
+        """
         offset_index, time_index = self._indexes.finish()
         return LogSegmentData(
             log_segment=self,
@@ -56,6 +59,7 @@ class SegmentFile:
         )
 
     async def chunks(self) -> AsyncIterator[bytes | memoryview]:
+        """Yields the segment's bytes. A file that may be on disk is read in a thread."""
         if self.size_bytes < _SMALL_BYTES:
             self._file.seek(0)
             yield self._file.read()

@@ -1,4 +1,4 @@
-"""A partition's finished segments as the units that can be replaced."""
+"""Groups a partition's finished segments into *stretches*, the units that a rewrite replaces."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ from aquifer_core.state import RemoteLogSegmentState
 
 @dataclass(frozen=True)
 class Stretch:
-    """One segment, or copies that overlap, which can only be replaced together.
+    """One segment, or several with overlapping offsets, which can only be replaced together.
 
     Attributes:
         stop: The offset after the last one.
@@ -38,17 +38,18 @@ class Stretch:
     def rewrite(self) -> SegmentRewrite:
         """The rewrite history of the whole stretch.
 
-        Overlapping copies count as neither compacted nor free of deleted records.
+        A segment that was never rewritten gets an empty history. A stretch of several segments
+        counts as neither compacted nor free of deleted records.
         """
-        known = [
+        histories = [
             segment.rewrite or SegmentRewrite(oldest_timestamp_ms=segment.age_mark_ms)
             for segment in self.segments
         ]
-        if len(known) == 1:
-            return known[0]
+        if len(histories) == 1:
+            return histories[0]
         return SegmentRewrite(
-            merges=max(rewrite.merges for rewrite in known),
-            oldest_timestamp_ms=min(rewrite.oldest_timestamp_ms for rewrite in known),
+            merges=max(rewrite.merges for rewrite in histories),
+            oldest_timestamp_ms=min(rewrite.oldest_timestamp_ms for rewrite in histories),
         )
 
     @property
@@ -57,7 +58,10 @@ class Stretch:
         return self.rewrite.compacted_below < self.stop
 
     def pieces(self) -> list[tuple[range, RemoteLogSegmentMetadata]]:
-        """Splits the offsets into ascending ranges, each with the segment of the latest generation that holds it."""
+        """Splits the offsets into ascending ranges, each with the segment from which to read it.
+
+        Where segments overlap, the one of the latest generation (the latest rewrite) is read.
+        """
         pieces: list[tuple[range, RemoteLogSegmentMetadata]] = []
         for segment in sorted(self.segments, key=lambda segment: -segment.generation):
             whole = range(segment.start_offset, segment.end_offset + 1)
@@ -68,21 +72,26 @@ class Stretch:
 def find_stretches(
     listed: Iterable[RemoteLogSegmentMetadata], log: LogDescription
 ) -> list[Stretch]:
-    """Groups segments, ordered by start offset, into the stretches that are released and have
-    records at or above the log start.
+    """Groups the finished segments into stretches, and returns those that may be rewritten.
+
+    `listed` must be ordered by start offset. A stretch may be rewritten if it has records at or
+    above the log start, and lies wholly below the log's released offset.
     """
     stretches: list[Stretch] = []
     for segment in listed:
         if segment.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
             continue
         is_deleted = segment.end_offset < log.log_start_offset
-        is_valid = is_deleted or last_offset_in(segment, log.leader_epochs) == segment.end_offset
-        stretch = Stretch([segment], segment.start_offset, segment.end_offset + 1, is_valid)
-        if stretches and stretches[-1].stop > stretch.start:
+        is_in_lineage = (
+            is_deleted or last_offset_in(segment, log.leader_epochs) == segment.end_offset
+        )
+        stretch = Stretch([segment], segment.start_offset, segment.end_offset + 1, is_in_lineage)
+        overlaps_previous = stretches and stretches[-1].stop > stretch.start
+        if overlaps_previous:
             last = stretches.pop()
             stop = max(last.stop, stretch.stop)
             stretch = Stretch(
-                [*last.segments, segment], last.start, stop, last.is_in_lineage and is_valid
+                [*last.segments, segment], last.start, stop, last.is_in_lineage and is_in_lineage
             )
         stretches.append(stretch)
     return [

@@ -1,4 +1,9 @@
-"""Merges and compacts the remote segments of a diskless partition that a broker leads."""
+"""Merges and compacts the remote segments of a diskless partition that a broker leads.
+
+A *backlog* lists the rewrites that a partition needs. An *obstacle* is a text that says why they
+cannot run now, and is empty if they can. A *trim* rewrites a segment without its deleted records. A
+check that finds nothing due leaves a `RewriteWait`, with the conditions for the next check.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -40,7 +45,7 @@ _LARGE_COMPACTION_OFFSETS: Final = 100_000
 """Compactions with more new offsets than this run one at a time, which bounds the memory for keys."""
 
 FindKeptStart = Callable[[TopicIdPartition, int], Awaitable[int]]
-"""Returns the offset from which the trash owes the records of a partition with this log start."""
+"""Returns the kept start of a partition with this log start: the trash keeps the records from there."""
 
 
 class RewriteTask:
@@ -90,7 +95,7 @@ class RewriteTask:
                 raise
 
     async def survey(self, assignment: Assignment) -> tuple[Backlog, str]:
-        """Returns the rewrites that a partition needs, and what blocks them or else an empty text. Changes nothing.
+        """Returns a partition's backlog and its obstacle, without changing anything.
 
         Raises:
             AquiferError: The leader or metadata did not respond.
@@ -102,9 +107,9 @@ class RewriteTask:
         async with closing(listed_segments(self._metadata, tip)) as listing:
             listed = [segment async for segment in listing]
         now_ms = expiry_time_ms(self._parts.clock)
-        kept = start = log.log_start_offset
-        if self._find_kept_start and listed and listed[0].start_offset < start:
-            kept = await self._find_kept_start(tip, start)
+        kept_start = log_start = log.log_start_offset
+        if self._find_kept_start and listed and listed[0].start_offset < log_start:
+            kept_start = await self._find_kept_start(tip, log_start)
         backlog = await asyncio.to_thread(
             plan_rewrites,
             listed,
@@ -112,13 +117,17 @@ class RewriteTask:
             limits,
             now_ms,
             may_merge=self._may_merge,
-            kept_start_offset=kept,
+            kept_start_offset=kept_start,
         )
         obstacle = await self._obstacle(backlog)
         is_paused = backlog.due and config.expiration_paused
         return backlog, obstacle or (EXPIRATION_PAUSED_TEXT if is_paused else "")
 
     def _may_be_due(self, assignment: Assignment) -> bool:
+        """Whether a rewrite may be due, judged from memory without listing the segments.
+
+        That needs a topic with rewrites, a remote segment, and the end of any `RewriteWait`.
+        """
         work = assignment.work
         if (
             assignment.config.rewrite is None
@@ -136,12 +145,19 @@ class RewriteTask:
         )
 
     async def _run(self, assignment: Assignment) -> TaskOutcome:
+        """Rolls back abandoned outputs, and runs the due rewrites unless an obstacle blocks them.
+
+        If nothing is due, this records when to check again. It does so only if the leader has
+        released every copied offset, because segments above the released offset are not in the
+        backlog yet.
+        """
         work, now_ms = assignment.work, expiry_time_ms(self._parts.clock)
         new_segments, copied_offset = work.new_segments, work.copied_offset or 0
         work.rewrite_wait = None
         backlog, obstacle = await self.survey(assignment)
         for output in backlog.abandoned:
             await self._parts.replacer.roll_back(output)
+        # Keeps the time at which an obstacle was first seen.
         work.rewrite_blocked_ms = (work.rewrite_blocked_ms or now_ms) if obstacle else None
         if obstacle:
             _check_not_stuck(assignment, backlog, obstacle, now_ms)
@@ -161,10 +177,11 @@ class RewriteTask:
         return TaskOutcome()
 
     async def _delete_superseded(self, backlog: Backlog) -> bool:
-        """Deletes the copies that a crash or a lost region has left without a manifest, and returns
-        False if that must be tried again.
+        """Deletes the segment data that a crash or a lost region has left without a manifest.
 
-        They may hold erased values, and storage's own sweep takes up to two days.
+        That data may hold erased values, and storage's own sweep takes up to two days. Only a topic
+        that asks for erasure sooner than the default needs this. Returns False if the deletion must
+        be tried again.
         """
         tip = backlog.log.topic_id_partition
         return (
@@ -173,20 +190,30 @@ class RewriteTask:
         )
 
     async def _rewrite(self, backlog: Backlog) -> TaskOutcome:
+        """Runs the backlog's compaction if one is due, and otherwise its merges.
+
+        A large compaction is deferred while another large one runs.
+        """
         run, stretches = RewriteRun(self._parts, backlog), backlog.compaction
         if stretches:
-            turn: AbstractAsyncContextManager[None] = nullcontext()
-            if stretches[-1].stop - first_dirty_offset(stretches) > _LARGE_COMPACTION_OFFSETS:
+            memory_lock: AbstractAsyncContextManager[None] = nullcontext()
+            dirty_offsets = stretches[-1].stop - first_dirty_offset(stretches)
+            if dirty_offsets > _LARGE_COMPACTION_OFFSETS:
                 if self._large_compaction.locked():
                     return TaskOutcome(deferred=Deferral.COMPACTION_MEMORY)
-                turn = self._large_compaction
-            async with turn:
+                memory_lock = self._large_compaction
+            async with memory_lock:
                 await run.compact(stretches)
         else:
             await _merge(run, backlog)
         return TaskOutcome(actions=tuple(run.actions), more_work=bool(run.actions))
 
     async def _obstacle(self, backlog: Backlog) -> str:
+        """Returns why the partition cannot be rewritten now, or an empty string if it can.
+
+        If nothing is due, the only obstacle is a segment of another lineage, at which compaction
+        stops.
+        """
         if not backlog.due:
             if backlog.foreign is None:
                 return ""
@@ -206,7 +233,10 @@ class RewriteTask:
 
 
 def _idle(work: PartitionWork) -> Idle:
-    """Nothing is due before this time, unless a copy, a new log start or new settings activate the task."""
+    """Returns the idle state of a task with nothing due, including when it must run again.
+
+    A copy, a new log start or new settings activate the task earlier.
+    """
     wait = work.rewrite_wait
     if wait is None:
         return Idle()
@@ -215,16 +245,22 @@ def _idle(work: PartitionWork) -> Idle:
 
 
 async def _merge(run: RewriteRun, backlog: Backlog) -> None:
-    """Runs the due merges. A damaged segment does not keep the others from being merged."""
+    """Runs the due merges, up to `_MERGES_PER_RUN` successful ones.
+
+    A merge that fails because of its own inputs (a corrupt or missing segment, or a lost
+    transaction marker) does not keep the others from running. The first such error is raised after
+    the last merge, unless the limit ends the run first.
+    """
     failures: list[AquiferError] = []
     for group in backlog.merges:
         try:
             await run.merge(group)
         except (CorruptDataError, RemoteResourceNotFoundError, PreconditionError) as error:
-            if (
+            is_unrelated_to_inputs = (
                 isinstance(error, PreconditionError)
                 and error.reason is not ErrorReason.OFFSET_CONSTRAINT
-            ):
+            )
+            if is_unrelated_to_inputs:
                 raise
             failures.append(error)
         if len(run.actions) == _MERGES_PER_RUN:

@@ -15,12 +15,13 @@ class TaskEntry:
     Attributes:
         active_s: when the task was added, or stopped being idle.
         ended_s: when its last run ended.
-        idle: set while it waits for a change instead of the interval.
+        idle: set while the task waits for a change instead of running at every interval. A periodic
+            sweep also activates idle tasks, in case a change was missed.
         has_changed: an input changed during the run in progress, so the task does not become idle.
-        ticket: identifies its queue entry; -1 if not queued.
-        removed: dropped when the run in progress ends.
+        ticket: identifies the task's current item in the queue; -1 if it is not queued.
+        removed: the task is dropped when the run in progress ends.
         due_again: something asked for another run during the one in progress.
-        deferred: the last run ended because it would have had to wait.
+        deferred: why the last run ended instead of waiting; None if it did not.
         waiters: callers waiting for the result of a requested run.
         waiting_for_turn: waiters whose run was deferred.
     """
@@ -50,13 +51,15 @@ class TaskEntry:
         return bool(self.waiters or self.waiting_for_turn)
 
     def without_success_ms(self, now_s: float) -> int:
-        """See `TaskState`."""
+        """Returns how long the task has been active without succeeding; 0 while it is idle."""
         since_s = max(self.active_s, self.last_success_s or self.active_s)
         return 0 if self.idle else round((now_s - since_s) * 1000)
 
     def state(self, now_s: float) -> TaskState:
+        """Returns a snapshot for reports, where -1 means "not scheduled" or "never succeeded"."""
         scheduled = self.ticket >= 0 or self.idle is not None
-        soonest_ms = 1 if self.idle else 0  # The time of the sweep is an estimate.
+        # 0 would mean "due", but an idle task's `due_s` may be only an estimate of the next sweep.
+        soonest_ms = 1 if self.idle else 0
         succeeded_s = self.last_success_s
         return TaskState(
             key=self.key,

@@ -10,14 +10,18 @@ from aquifer_manager.domain.scheduling.tasks import TaskKey
 def explained(
     lane: str, key: TaskKey, error: BaseException, limit_s: float | None
 ) -> BaseException:
-    """The error to report for a run. If `limit_s` is given, a TimeoutError means that its deadline expired."""
+    """Returns the error to report for a failed run.
+
+    `limit_s` is the run's time limit if that has expired, and otherwise None. After an expiry, a
+    TimeoutError becomes a `DeadlineExceededError` that names the task.
+    """
     if limit_s is None or not isinstance(error, TimeoutError):
         return error
-    made = DeadlineExceededError(
+    deadline_error = DeadlineExceededError(
         f"{lane} of {key.topic_id_partition} took longer than {limit_s:g} s"
     )
-    made.__cause__ = error
-    return made
+    deadline_error.__cause__ = error
+    return deadline_error
 
 
 def is_really_cancelled(error: BaseException) -> bool:
