@@ -1,4 +1,4 @@
-"""Supervises the worker processes of a storage service or of a unit of brokers."""
+"""Forks and supervises the worker processes of a storage service, or of brokers that run as one unit."""
 
 import ctypes
 import mmap
@@ -46,7 +46,7 @@ class _ReadyWorkers:
 
 
 class Heartbeat:
-    """A worker's pipe to its parent. The event loop writes to it, so a hung worker is detected.
+    """A worker's pipe to its parent. The worker's event loop writes to it, so the parent notices a hang.
 
     Attributes:
         number: The worker's number, from 0. Its replacement gets the same one.
@@ -64,7 +64,7 @@ class Heartbeat:
         return self._ready.has_all()
 
     async def beat(self, *, is_ready: bool = True) -> None:
-        """Send a heartbeat. If the parent is gone, shut down gracefully."""
+        """Records the worker's readiness and sends a heartbeat. Starts a shutdown if the parent is gone."""
         self._ready.record(self.number, is_ready=is_ready)
         try:
             os.write(self._handle, b".")
@@ -76,7 +76,14 @@ class Heartbeat:
 
 @dataclass(slots=True)
 class _Slot:
-    """A worker slot and its current process."""
+    """The place of one worker, which successive processes fill.
+
+    Attributes:
+        pid: The current process, or 0 if there is none.
+        beats: The parent's end of the process's heartbeat pipe.
+        failures: The failures since a process in this slot last lived for `_PROVEN_AFTER_S`.
+        start_at_s: The earliest time at which the next process may start.
+    """
 
     number: int
     pid: int = 0
@@ -88,63 +95,69 @@ class _Slot:
 
 
 class WorkerProcesses:
-    """Keeps a number of forked workers alive until SIGTERM or SIGINT, then lets all of them drain.
+    """Keeps a number of forked workers alive until SIGTERM or SIGINT, and then lets all of them drain.
 
-    Exited workers are restarted, with backoff if they were short-lived, and unresponsive ones are killed. A
-    configuration error or a worker that never starts stops the service.
+    A worker that exits is restarted, with backoff if it was short-lived. One that sends no
+    heartbeats is killed. The whole service stops if a worker exits with a configuration error, or
+    if workers keep failing at startup.
 
-    Workers get the first signal as SIGTERM, and each further one as SIGINT. On Linux they are killed
-    with their parent, so that its successor finds their ports and directories free.
+    Workers get the parent's first signal as SIGTERM, and each further one as SIGINT. On Linux they
+    are killed with their parent, so that its successor finds their ports and directories free.
     """
 
     def __init__(self, count: int, *, stop_s: float, silence_s: float = 30.0) -> None:
-        """Configure the pool without forking.
+        """Configures the pool without forking.
 
         Args:
-            stop_s: how long workers may take to stop before they are killed.
-            silence_s: heartbeat timeout, excluding time in which the parent was suspended.
+            stop_s: How long workers may take to stop before they are killed.
+            silence_s: The heartbeat timeout. Time in which the parent was suspended does not count.
         """
         self._slots = [_Slot(number) for number in range(count)]
         self._ready = _ReadyWorkers(count)
         self._stop_s = stop_s
         self._silence_s = silence_s
-        self._looked_s = time.monotonic()
+        self._last_check_s = time.monotonic()
         self._stop_by_s: float | None = None
         self._exit_code = 0
-        self._is_proven = False
+        self._has_worker_lasted = False
 
     def run(self) -> Heartbeat | int:
-        """Fork and supervise the workers. Call this before starting threads or event loops.
+        """Forks and supervises the workers. Call this before starting threads or event loops.
 
         Returns:
-            In every worker: its heartbeat, at once. In the parent: the exit code, when all workers have ended.
-            That is 0 only if a signal stopped them, and they all stopped cleanly.
+            In each worker, its heartbeat, at once. In the parent, the exit code, when all workers
+                have ended. The code is 0 only if a signal stopped the workers and all stopped
+                cleanly.
         """
-        woken, waker = _nonblocking_pipe()
-        before = {number: signal.signal(number, self._note) for number in _SIGNALS}
-        old_waker = signal.set_wakeup_fd(waker, warn_on_full_buffer=False)
+        wakeup_reader, wakeup_writer = _nonblocking_pipe()
+        old_handlers = {number: signal.signal(number, self._note) for number in _SIGNALS}
+        old_wakeup_fd = signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
 
-        def leave() -> None:
-            signal.set_wakeup_fd(old_waker)
-            for number, handler in before.items():
+        def restore_signals() -> None:
+            signal.set_wakeup_fd(old_wakeup_fd)
+            for number, handler in old_handlers.items():
                 signal.signal(number, handler)
-            os.close(woken)
-            os.close(waker)
+            os.close(wakeup_reader)
+            os.close(wakeup_writer)
 
         try:
             while not self._is_over():
-                for slot in self._due():
+                for slot in self._slots_to_start():
                     heartbeat = self._fork(slot)
                     if heartbeat is not None:
                         return heartbeat
-                self._wait(woken)
+                self._wait(wakeup_reader)
                 self._reap()
                 self._kill_silent()
             return self._exit_code
         finally:
-            leave()
+            restore_signals()
 
     def _note(self, number: int, frame: FrameType | None) -> None:
+        """Stops the workers on the first signal, and sends them SIGINT on each further one.
+
+        SIGCHLD only has to wake the supervising loop.
+        """
         if number == signal.SIGCHLD:
             return
         if self._stop_by_s is None:
@@ -168,58 +181,60 @@ class WorkerProcesses:
     def _is_over(self) -> bool:
         return self._stop_by_s is not None and not any(slot.pid for slot in self._slots)
 
-    def _due(self) -> list[_Slot]:
+    def _slots_to_start(self) -> list[_Slot]:
         if self._stop_by_s is not None:
             return []
         now_s = time.monotonic()
         return [slot for slot in self._slots if not slot.pid and slot.start_at_s <= now_s]
 
     def _fork(self, slot: _Slot) -> Heartbeat | None:
-        """Start a worker. Returns its heartbeat in the child, and None in the parent."""
+        """Starts a worker. Returns its heartbeat in the child, and None in the parent."""
         try:
-            beats, beat = _nonblocking_pipe()
+            beat_reader, beat_writer = _nonblocking_pipe()
         except OSError as error:
             self._not_started(slot, error)
             return None
-        # A signal between the fork and the child's own handlers would be taken for the parent's.
+        # Until the child has reset its handlers, a signal to it would run the parent's handler.
         signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
         parent = os.getpid()
         try:
             pid = _forked()
             if pid == 0:
                 _die_with(parent)
-                self._become_worker(beats)
-                return Heartbeat(beat, slot.number, self._ready)
-            os.close(beat)
+                self._become_worker(beat_reader)
+                return Heartbeat(beat_writer, slot.number, self._ready)
+            os.close(beat_writer)
         finally:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
         if isinstance(pid, OSError):
-            os.close(beats)
+            os.close(beat_reader)
             self._not_started(slot, pid)
             return None
-        slot.pid, slot.beats = pid, beats
+        slot.pid, slot.beats = pid, beat_reader
         slot.started_s = slot.last_beat_s = time.monotonic()
         logger.info("worker_started", worker=slot.number, pid=pid)
         if self._stop_by_s is not None:  # a stop was requested meanwhile
             os.kill(pid, signal.SIGTERM)
         return None
 
-    def _become_worker(self, beats: int) -> None:
+    def _become_worker(self, beat_reader: int) -> None:
+        """In a new child, drops the parent's process group, heartbeat pipes and signal handlers."""
         # Ctrl-C reaches only the parent, which signals each worker once.
         os.setpgid(0, 0)
-        for handle in (beats, *(slot.beats for slot in self._slots if slot.pid)):
+        for handle in (beat_reader, *(slot.beats for slot in self._slots if slot.pid)):
             os.close(handle)
         for number in _SIGNALS:
             signal.signal(number, signal.SIG_DFL)
 
     def _not_started(self, slot: _Slot, error: OSError) -> None:
-        """Retry later after a resource shortage; the other workers keep running."""
+        """Schedules another start after a resource shortage. The other workers keep running."""
         pause_s = _pause_after_failure(slot)
         logger.error("worker_not_started", worker=slot.number, error=str(error), retry_in_s=pause_s)
 
-    def _wait(self, woken: int) -> None:
+    def _wait(self, wakeup_reader: int) -> None:
+        """Waits up to one tick for a signal or a heartbeat, and records the heartbeats that arrived."""
         handles = {slot.beats: slot for slot in self._slots if slot.pid}
-        ready, _, _ = select.select([woken, *handles], [], [], _TICK_S)
+        ready, _, _ = select.select([wakeup_reader, *handles], [], [], _TICK_S)
         now_s = time.monotonic()
         for handle in ready:
             if _drain(handle) and handle in handles:
@@ -230,9 +245,15 @@ class WorkerProcesses:
             if slot.pid:
                 pid, status = os.waitpid(slot.pid, os.WNOHANG)
                 if pid:
-                    self._ended(slot, os.waitstatus_to_exitcode(status))
+                    self._on_worker_exit(slot, os.waitstatus_to_exitcode(status))
 
-    def _ended(self, slot: _Slot, exit_code: int) -> None:
+    def _on_worker_exit(self, slot: _Slot, exit_code: int) -> None:
+        """Frees the slot of a worker that has exited, and schedules its restart unless the pool is stopping.
+
+        The pool stops after a configuration error. It also stops if a slot's workers keep exiting
+        with an error, and no worker that has ended so far lived for `_PROVEN_AFTER_S`. A negative
+        `exit_code` means that a signal ended the worker.
+        """
         os.close(slot.beats)
         self._ready.record(slot.number, is_ready=False)
         lived_s = time.monotonic() - slot.started_s
@@ -243,7 +264,7 @@ class WorkerProcesses:
                 self._exit_code = self._exit_code or 1
             return
         if lived_s >= _PROVEN_AFTER_S:
-            self._is_proven, slot.failures = True, 0
+            self._has_worker_lasted, slot.failures = True, 0
         pause_s = _pause_after_failure(slot)
         logger.error(
             "worker_ended",
@@ -255,18 +276,19 @@ class WorkerProcesses:
         )
         if exit_code == _EXIT_CONFIGURATION:
             self._stop(exit_code)
-        elif not self._is_proven and exit_code > 0 and slot.failures >= _MAX_FIRST_FAILURES:
+        elif not self._has_worker_lasted and exit_code > 0 and slot.failures >= _MAX_FIRST_FAILURES:
             self._stop(1)
 
     def _kill_silent(self) -> None:
+        """Kills the workers whose heartbeats have stopped or, during a shutdown, all that are overdue."""
         now_s = time.monotonic()
-        away_s, self._looked_s = now_s - self._looked_s, now_s
+        since_last_check_s, self._last_check_s = now_s - self._last_check_s, now_s
         if self._stop_by_s is not None:
             if now_s >= self._stop_by_s:
                 self._signal_all(signal.SIGKILL)
             return
         for slot in self._slots:
-            if away_s > self._silence_s / 2:
+            if since_last_check_s > self._silence_s / 2:
                 # This process and its workers were suspended, as in a frozen container or a VM
                 # migration.
                 slot.last_beat_s = now_s
@@ -281,16 +303,16 @@ class WorkerProcesses:
 
 @contextmanager
 def shared_address(listen: str) -> Iterator[str]:
-    """Reserve an address that several processes can listen on, even while none is listening.
+    """Reserves an address that several processes can listen on, even while none is listening.
 
     Args:
-        listen: host:port; port 0 takes a free one.
+        listen: A `host:port`. Port 0 takes a free port.
 
     Yields:
-        The address with its port.
+        The address with its actual port.
 
     Raises:
-        InvalidConfigurationError: the address is in use.
+        InvalidConfigurationError: The address is in use.
     """
     host, _, port = listen.rpartition(":")
     with ExitStack() as stack:
@@ -301,15 +323,15 @@ def shared_address(listen: str) -> Iterator[str]:
                 type=socket.SOCK_STREAM,
                 flags=socket.AI_PASSIVE,
             )[0]
-            taken = stack.enter_context(socket.socket(family, socket.SOCK_STREAM))
-            taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            taken.bind(address)
+            reservation = stack.enter_context(socket.socket(family, socket.SOCK_STREAM))
+            reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            reservation.bind(address)
         except (OSError, ValueError) as error:
             raise InvalidConfigurationError(
                 f"cannot listen on {listen}: choose a free address of this host",
                 metadata={"key": "grpc.listen"},
             ) from error
-        yield f"{host}:{taken.getsockname()[1]}"
+        yield f"{host}:{reservation.getsockname()[1]}"
 
 
 def _nonblocking_pipe() -> tuple[int, int]:
@@ -321,7 +343,7 @@ def _nonblocking_pipe() -> tuple[int, int]:
 
 
 def _forked() -> int | OSError:
-    """Fork, returning an error instead of raising it, so it cannot be confused with one from the child."""
+    """Forks, and returns an error instead of raising it, so that it is not confused with the child's."""
     try:
         return os.fork()
     except OSError as error:
@@ -329,7 +351,10 @@ def _forked() -> int | OSError:
 
 
 def _die_with(parent: int) -> None:
-    """Has Linux kill this process when its parent ends. Elsewhere, the next heartbeat notices that."""
+    """Makes Linux kill this process when its parent ends, and exits if the parent has already ended.
+
+    On other systems, the next heartbeat notices that the parent is gone.
+    """
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:
@@ -345,7 +370,7 @@ def _pause_after_failure(slot: _Slot) -> float:
 
 
 def _drain(handle: int) -> bool:
-    """Drain a pipe; false at EOF."""
+    """Reads what is waiting in a pipe, and returns whether there was anything."""
     try:
         return bool(os.read(handle, 4096))
     except BlockingIOError:

@@ -1,8 +1,12 @@
 """Wraps RPC handlers with authorization, limits, deadlines, error mapping, request ids and telemetry.
 
-A streaming handler is driven here with `context.write`, not handed to gRPC as a generator: so a
-deadline that passes while a message is being written, and a failure after the first message, are
-reported the same way as any other.
+A *behavior* is gRPC's term for the function that implements an RPC. The wrappers here add a third
+argument, `access`, which holds the caller's permissions and is None on a server without
+authorization.
+
+A streaming handler's responses are sent here with `context.write`, instead of handing gRPC the
+generator. That way, a deadline that passes while a message is being written, and a failure after
+the first message, are reported like any other error.
 """
 
 import asyncio
@@ -55,10 +59,12 @@ type Decoder = Callable[[bytes], Any]
 
 
 class ServedMethods(grpc.GenericRpcHandler):
-    """A server's methods, each wrapped on its first call.
+    """A server's methods, each of which is wrapped on its first call.
 
-    Generated code adds servicers to it as to a server. An interceptor would cost one more coroutine per RPC.
-    Endless methods are streams without a deadline; `end_watches` ends them when the server drains.
+    Generated code adds servicers to this object as it would to a server. An interceptor would cost
+    one more coroutine per RPC. *Endless* methods, or *watches*, are streams without a deadline,
+    which `end_watches` ends when the server drains. The `guard` is a check that the service puts
+    around all of its RPCs.
     """
 
     def __init__(
@@ -76,9 +82,9 @@ class ServedMethods(grpc.GenericRpcHandler):
         self._authorizer = authorizer
         self._guard = guard
         self.service_names: list[str] = []
-        self._watches: set[asyncio.Timeout] = set()
+        self._watch_timeouts: set[asyncio.Timeout] = set()
         self._added: list[grpc.GenericRpcHandler] = []
-        self._watched: dict[str, Handler] = {}
+        self._wrapped_handlers: dict[str, Handler] = {}
         self._open_streams: dict[str, OpenStreams] = {}
         self._draining = False
         self._read_replicas = ReadReplicaLimits(settings)
@@ -96,15 +102,16 @@ class ServedMethods(grpc.GenericRpcHandler):
 
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> Handler | None:
         """The wrapped handler of a method, or None if it is unknown."""
-        known = self._watched.get(handler_call_details.method)
+        known = self._wrapped_handlers.get(handler_call_details.method)
         return self._wrapped(handler_call_details) if known is None else known
 
     def _wrapped(self, details: grpc.HandlerCallDetails) -> Handler | None:
+        """Finds a method among the added servicers, and wraps and caches its handler. None if unknown."""
         for added in self._added:
             if (handler := added.service(details)) is not None:
-                watch_over = self._streaming if handler.response_streaming else self._unary
-                watched = self._watched[details.method] = watch_over(details.method, handler)
-                return watched
+                wrap = self._streaming if handler.response_streaming else self._unary
+                wrapped = self._wrapped_handlers[details.method] = wrap(details.method, handler)
+                return wrapped
         return None
 
     def refusal(self, method: str) -> str:
@@ -113,16 +120,17 @@ class ServedMethods(grpc.GenericRpcHandler):
         return streams.refusal if streams else ""
 
     def end_watches(self) -> None:
-        """Ends every watch stream with UNAVAILABLE and rejects new ones."""
+        """Ends every watch stream with UNAVAILABLE by expiring its timeout, and rejects new watches."""
         self._draining = True
         now = asyncio.get_running_loop().time()
-        for timeout in self._watches:
+        for timeout in self._watch_timeouts:
             if not timeout.expired():  # otherwise it is already ending
                 timeout.reschedule(now)
 
     def _unary(self, method: str, handler: Handler) -> Handler:
-        streams = handler.request_streaming
-        behavior: Any = handler.stream_unary if streams else handler.unary_unary
+        """Wraps the handler of an RPC with one response, adding the guard and the audit of changes."""
+        streams_requests = handler.request_streaming
+        behavior: Any = handler.stream_unary if streams_requests else handler.unary_unary
 
         guard = self._guard_of(method)
 
@@ -133,18 +141,24 @@ class ServedMethods(grpc.GenericRpcHandler):
                 _guarded(method, request, context, access), lambda: behavior(request, context)
             )
 
-        return self._rebuilt(auditing_changes(method, call), method, handler)
+        return self._build_handler(auditing_changes(method, call), method, handler)
 
     def _streaming(self, method: str, handler: Handler) -> Handler:
-        streams = handler.request_streaming
-        behavior: Any = handler.stream_stream if streams else handler.unary_stream
+        """Wraps the handler of an RPC that streams its responses.
+
+        Before each response is written, the caller's credentials are checked again, secrets are
+        redacted, a read replica's rate limit is applied, and an oversized list is split into
+        several messages.
+        """
+        streams_requests = handler.request_streaming
+        behavior: Any = handler.stream_stream if streams_requests else handler.unary_stream
         guard = self._guard_of(method)
         max_bytes = min(self._settings.max_message_bytes, DEFAULT_MESSAGE_BYTES)
-        must_keep_up = method in READ_WITHOUT_PAUSE
+        caller_must_keep_up = method in READ_WITHOUT_PAUSE
 
         async def drive(request: Any, context: Context, access: CallAccess | None) -> None:
             answers = behavior(request, context)
-            if not hasattr(answers, "__aiter__"):
+            if not hasattr(answers, "__aiter__"):  # The handler writes to the context itself.
                 await answers
                 return
             if guard is not None:
@@ -153,23 +167,25 @@ class ServedMethods(grpc.GenericRpcHandler):
             async with AsyncExitStack() as stack:
                 if hasattr(answers, "aclose"):
                     await stack.enter_async_context(aclosing(answers))
-                sending = await stack.enter_async_context(self._rate_limit(method, request))
+                before_sending = await stack.enter_async_context(self._rate_limit(method, request))
                 async for answer in answers:
                     if access is not None:
                         access.check()  # a revoked credential ends its open streams
                     visible = answer if access is None else access.visible(answer)
-                    if sending is not None:
-                        await sending(visible)
+                    if before_sending is not None:
+                        await before_sending(visible)
                     try:
                         for part in split_page(visible, max_bytes):
-                            await (unless_stalled(write(part)) if must_keep_up else write(part))
+                            await (
+                                unless_stalled(write(part)) if caller_must_keep_up else write(part)
+                            )
                     except grpc.aio.InternalError:
                         # The write failed because the caller disconnected; the cancellation follows
                         # shortly.
                         await asyncio.sleep(_CANCELLATION_S)
                         raise
 
-        return self._rebuilt(drive, method, handler)
+        return self._build_handler(drive, method, handler)
 
     def _rate_limit(self, method: str, request: Any) -> AbstractAsyncContextManager[Sending | None]:
         is_limited = serves_read_replica()
@@ -180,6 +196,11 @@ class ServedMethods(grpc.GenericRpcHandler):
 
     # Coroutines where context managers would read better: this is on the path of every RPC, and generators are slow.
     async def _serve(self, method: str, context: Context, behavior: Behavior, request: Any) -> Any:
+        """Serves one call: authorizes it, runs `behavior` within the deadline, and records the outcome.
+
+        An error is sent to the caller as its status. That includes a `CancelledError` from the
+        handler, unless the call itself is being cancelled.
+        """
         with RpcRecord(method, context) as record:
             authorizer = self._authorizer
             access = None if authorizer is None else CallAccess(authorizer, method, context)
@@ -187,7 +208,7 @@ class ServedMethods(grpc.GenericRpcHandler):
                 if access is not None:
                     access.check()
                 if record.claims_read_replica or (access is not None and access.is_read_replica):
-                    behavior = self._confined(method, behavior)
+                    behavior = self._with_read_replica_limits(method, behavior)
                 return await self._within_deadline(method, context, behavior, request, access)
             except grpc.aio.AbortError:
                 record.aborted(context)
@@ -204,7 +225,7 @@ class ServedMethods(grpc.GenericRpcHandler):
                 if access is not None:
                     access.finish(record.code.name)
 
-    def _confined(self, method: str, behavior: Behavior) -> Behavior:
+    def _with_read_replica_limits(self, method: str, behavior: Behavior) -> Behavior:
         async def call(request: Any, context: Context, access: CallAccess | None) -> Any:
             async with self._read_replicas.admitted(method):
                 return await behavior(request, context, access)
@@ -219,6 +240,14 @@ class ServedMethods(grpc.GenericRpcHandler):
         request: Any,
         access: CallAccess | None,
     ) -> Any:
+        """Runs `behavior` with a timeout that ends slightly before the caller's deadline.
+
+        A call without a deadline gets `max_rpc_s`, unless its method is endless.
+
+        Raises:
+            DeadlineExceededError: The time has run out, or too little was left to start.
+            RemoteStorageUnavailableError: The call is a watch, and the server is draining.
+        """
         endless = method in self._endless_methods
         remaining_s = context.time_remaining()
         given_s = remaining_s if remaining_s is not None or endless else self._settings.max_rpc_s
@@ -227,7 +256,7 @@ class ServedMethods(grpc.GenericRpcHandler):
             raise _draining_error()
         timeout = asyncio.timeout(budget_s)
         if endless:
-            self._watches.add(timeout)
+            self._watch_timeouts.add(timeout)
         try:
             async with timeout:
                 return await behavior(request, context, access)
@@ -238,31 +267,36 @@ class ServedMethods(grpc.GenericRpcHandler):
                 raise _draining_error() from None
             raise _deadline_error(method, budget_s, error) from error
         finally:
-            self._watches.discard(timeout)
+            self._watch_timeouts.discard(timeout)
 
     def _budget_s(self, method: str, given_s: float) -> float:
+        """Returns the handler's share of `given_s`. The rest is reserved for sending the response."""
         if given_s < self._settings.min_remaining_s:
             text = f"{method}: not started, only {given_s * 1000:.1f} ms of the deadline remained"
             raise DeadlineExceededError(text)
         return given_s - min(self._settings.deadline_reserve_s, given_s * _RESERVE_SHARE)
 
-    def _rebuilt(self, behavior: Behavior, method: str, handler: Handler) -> Handler:
-        streams = handler.request_streaming
+    def _build_handler(self, behavior: Behavior, method: str, handler: Handler) -> Handler:
+        """Returns the gRPC handler that serves `behavior` with the limits, authorization and telemetry.
+
+        `handler` is the generated one, which supplies the RPC's type and its serializers.
+        """
+        streams_requests = handler.request_streaming
         open_streams = self._open_streams[method] = OpenStreams(method)
         behavior = _limited(behavior, method, handler, open_streams)
-        if self._authorizer is not None and not streams:
-            behavior, streams = _with_deferred_request(behavior), True
+        if self._authorizer is not None and not streams_requests:
+            behavior, streams_requests = _with_deferred_request(behavior), True
 
         async def serve(request: Any, context: Context) -> Any:
             return await self._serve(method, context, behavior, request)
 
-        make = _HANDLER_FACTORIES[streams, handler.response_streaming]
-        made: Handler = make(
+        handler_factory = _HANDLER_FACTORIES[streams_requests, handler.response_streaming]
+        built: Handler = handler_factory(
             serve,
             request_deserializer=self._decoders.get(method, handler.request_deserializer),
             response_serializer=_unless_encoded(handler.response_serializer),
         )
-        return made
+        return built
 
 
 def _guarded(method: str, request: Any, context: Context, access: CallAccess | None) -> GuardedCall:
@@ -275,8 +309,13 @@ def _guarded(method: str, request: Any, context: Context, access: CallAccess | N
 
 
 def _limited(behavior: Behavior, method: str, handler: Handler, streams: OpenStreams) -> Behavior:
-    """Applies the limits that all methods share, to authorized calls only."""
-    # A tool that uses reflection keeps its stream open while its user thinks.
+    """Wraps `behavior` in the limits that all methods share. They apply only to authorized calls.
+
+    The limits bound the elements in a request, the open streams of the method, and the wait for a
+    streamed request.
+    """
+    # Reflection is exempt from the wait limit, because a tool keeps that stream open while its
+    # user thinks.
     is_upload = handler.request_streaming and not method.startswith("/grpc.")
 
     def unary(request: Any, context: Context, access: CallAccess | None) -> Any:
@@ -291,9 +330,10 @@ def _limited(behavior: Behavior, method: str, handler: Handler, streams: OpenStr
 
 
 def _with_deferred_request(behavior: Behavior) -> Behavior:
-    """Serves a single request as a stream, which is the same on the wire.
+    """Wraps the behavior of an RPC with one request, so that it reads the request itself, as a stream.
 
-    gRPC would otherwise wait for the request and decode it before the caller is authorized.
+    Otherwise gRPC would wait for the request and decode it before the caller is authorized. A
+    stream of one request is the same on the wire. The response is redacted for the caller.
     """
 
     async def read_then_call(_stream: Any, context: Context, access: CallAccess | None) -> Any:
@@ -312,6 +352,7 @@ def _with_deferred_request(behavior: Behavior) -> Behavior:
 
 
 async def _public_request(context: Context) -> Any:
+    """Reads the request of an RPC that needs no credentials, within strict limits of time and size."""
     try:
         async with asyncio.timeout(_PUBLIC_REQUEST_S):
             request: Any = await context.read()
@@ -323,7 +364,7 @@ async def _public_request(context: Context) -> Any:
 
 
 def _unless_encoded(serialize: Callable[[Any], bytes] | None) -> Callable[[Any], bytes]:
-    """Pass pre-encoded messages through, which saves copying large ones."""
+    """Returns a serializer that passes `bytes` through, which saves copying large encoded messages."""
 
     def encoded(message: Any) -> bytes:
         return message if serialize is None or type(message) is bytes else serialize(message)
@@ -342,7 +383,7 @@ def _draining_error() -> RemoteStorageUnavailableError:
 def _deadline_error(
     method: str, budget_s: float | None, error: TimeoutError
 ) -> DeadlineExceededError:
-    """Names the innermost Aquifer function that was waiting when the deadline expired."""
+    """Returns the error for an expired deadline. It names the innermost Aquifer function that waited."""
     location = innermost_frame(error.__cause__ or error)
     waited = "" if budget_s is None else f" after {budget_s * 1000:.0f} ms"
     return DeadlineExceededError(f"{method}: deadline exceeded{waited} while in {location}")

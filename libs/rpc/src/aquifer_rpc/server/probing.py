@@ -13,23 +13,23 @@ from aquifer_rpc.dependency_health import Trouble
 
 Probe = Callable[[], Awaitable[None]]
 Stall = Callable[[], str | None]
-"""Says which of the server's own requests a dependency leaves unanswered; None if there are none."""
+"""Describes the server's own requests that a dependency leaves unanswered, or returns None."""
 
 _MAX_OVERLAPPING: Final = 5
 _SPACING_SHARE: Final = 0.4
-"""The part of the deadline after which an unanswered probe gets company."""
+"""The share of the deadline after which another call starts beside an unanswered one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OverlappingProbe:
     """The probe of a dependency that can be slow or busy, and still work.
 
-    Several of its calls may run at once, and a late answer counts. So neither one stalled
-    connection nor a long latency is an outage.
+    Several calls of the probe may run at once, and a late answer counts. So neither one stalled
+    connection nor a long latency counts as an outage.
 
     Attributes:
-        last_answer_s: When the dependency last answered any request, by `time.monotonic`. The probe
-            may be queued behind those.
+        last_answer_s: Returns when the dependency last answered any request, by `time.monotonic`.
+            The probe may be queued behind such requests.
     """
 
     probe: Probe
@@ -48,7 +48,12 @@ class Verdict(NamedTuple):
 
 
 class Prober:
-    """Probes a dependency in tasks of its own, because a probe that blocks in a thread outlasts its cancellation."""
+    """Checks one dependency by calling its probe, a function that raises if the dependency is unusable.
+
+    Each call runs in a task of its own, because a probe that blocks in a thread outlasts its
+    cancellation. A call may therefore outlive the `check` that started it. An `OverlappingProbe`
+    may have several calls running, which start `_spacing_s` apart.
+    """
 
     def __init__(self, probe: Probe, deadline_s: float) -> None:
         self._probe = probe
@@ -57,13 +62,14 @@ class Prober:
         self._max_calls = _MAX_OVERLAPPING if isinstance(probe, OverlappingProbe) else 1
         self._tasks = TaskOwner()
         self._started_s: dict[asyncio.Task[Verdict | None], float] = {}
-        self._working_s = -math.inf
+        self._last_success_started_s = -math.inf
         self._verdict = Verdict()
 
     async def check(self) -> Verdict:
-        """Returns the next answer, or that there was none within the deadline.
+        """Returns the verdict of the next call that ends, or a SILENT verdict after the deadline.
 
-        The time by which a wait overruns does not count, because this process was then paused or short of CPU.
+        If a wait takes longer than it should, the excess does not count towards the deadline,
+        because this process was then paused or short of CPU.
         """
         begun_s, left_s = time.monotonic(), self._deadline_s
         verdict = None
@@ -91,19 +97,19 @@ class Prober:
             self._started_s[self._tasks.start(self._call())] = now_s
 
     async def _call(self) -> Verdict | None:
-        """Runs the probe; None if it was given up."""
-        patience = asyncio.timeout(max(self._deadline_s, self._max_calls * self._spacing_s))
+        """Calls the probe and returns its verdict, or None if the call timed out."""
+        timeout = asyncio.timeout(max(self._deadline_s, self._max_calls * self._spacing_s))
         try:
-            async with patience:
+            async with timeout:
                 await self._probe()
         except Exception as error:
-            return None if patience.expired() else Verdict(Trouble.FAILING, repr(error))
+            return None if timeout.expired() else Verdict(Trouble.FAILING, repr(error))
         return Verdict()
 
     def _answer(self) -> Verdict | None:
-        """Takes the calls that have ended, and returns the newest answer.
+        """Removes the calls that have ended, and returns the newest verdict among them, if any.
 
-        A failure that began before the last success is stale.
+        A failure is ignored if its call began before the last successful call did.
         """
         newest = None
         for task in [task for task in self._started_s if task.done()]:
@@ -111,13 +117,20 @@ class Prober:
             if task.cancelled() or (verdict := task.result()) is None:
                 continue
             if verdict.trouble is None:
-                self._working_s, newest = max(self._working_s, started_s), verdict
-            elif started_s >= self._working_s:
+                self._last_success_started_s, newest = (
+                    max(self._last_success_started_s, started_s),
+                    verdict,
+                )
+            elif started_s >= self._last_success_started_s:
                 newest = verdict
         return newest
 
     def _sign_of_work(self, since_s: float) -> Verdict | None:
-        """Lets other answered requests stand in for the probe. They do not overrule its error."""
+        """Returns a good verdict if the dependency has answered other requests since `since_s`, else None.
+
+        Such answers stand in for a probe that is slow, but do not overrule one that last failed
+        with an error.
+        """
         probe = self._probe
         is_busy = isinstance(probe, OverlappingProbe) and probe.last_answer_s() > since_s
         return Verdict() if is_busy and self._verdict.trouble is not Trouble.FAILING else None

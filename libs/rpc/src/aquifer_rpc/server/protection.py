@@ -8,10 +8,12 @@ from aquifer_rpc.settings import GrpcServerSettings
 
 
 def check_protection(settings: GrpcServerSettings, prefix: str = "") -> None:
-    """Checks a service's settings without opening anything. `prefix` is that of its variables.
+    """Checks that a service's security settings are consistent and protect its ports, without opening any.
+
+    `prefix` is the prefix of the service's environment variables, for the error message.
 
     Raises:
-        InvalidConfigurationError: Names the variable and the remedy.
+        InvalidConfigurationError: The message names the variable and the remedy.
     """
     group = f"{prefix}GRPC__"
     if settings.auth is not None and settings.tls is None:
@@ -32,10 +34,14 @@ def check_protection(settings: GrpcServerSettings, prefix: str = "") -> None:
 def check_port(
     settings: GrpcServerSettings, key: str, *, identities_key: str, enforce_key: str
 ) -> None:
-    """Refuses a port beyond loopback that serves unknown callers. The keys are the process's names for the settings.
+    """Refuses a port that other hosts can reach without an identity, unless the network is private.
+
+    `key`, `identities_key` and `enforce_key` are this process's names for the listen address, the
+    identities file and the enforcement switch. The error message uses them.
 
     Raises:
-        InvalidConfigurationError: The operator has not stated that the network is private.
+        InvalidConfigurationError: The port is unprotected, and the operator has not stated that the
+            network is private.
     """
     if not is_exposed(settings.listen) or (settings.auth is not None and settings.auth.enforce):
         return
@@ -48,6 +54,11 @@ def check_port(
 
 
 def _check_plaintext_listener(settings: GrpcServerSettings, group: str) -> None:
+    """Checks the additional plaintext port of a server that uses TLS. `group` prefixes the variables.
+
+    The port is refused if the main port has no TLS, if identities are enforced, or if it equals the
+    main port. Beyond loopback, it needs a private network.
+    """
     key, listen = f"{group}PLAINTEXT_LISTEN", settings.plaintext_listen or ""
     if settings.tls is None:
         problem = f"requires TLS on {group}LISTEN; remove it or set {group}TLS__CERTIFICATE_FILE"

@@ -32,7 +32,7 @@ class _Answer(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         if len(self._connections) >= _MAX_CONNECTIONS:
-            # The oldest goes, so that idle connections cannot keep a probe out.
+            # The oldest connection is closed, so that idle connections cannot keep a probe out.
             oldest = next(iter(self._connections))
             self._connections.pop(oldest).cancel()
             oldest.abort()
@@ -54,7 +54,10 @@ class _Answer(asyncio.Protocol):
 
 @asynccontextmanager
 async def reporting_readiness(is_ready: Callable[[], bool]) -> AsyncIterator[None]:
-    """Answers 200 or 503 at the address in `VARIABLE`, if that is set. The workers of a program share the port.
+    """Serves HTTP 200 while `is_ready()` and 503 otherwise, for the duration of the block.
+
+    It listens at the address in the environment variable `VARIABLE`, and does nothing if that is
+    not set. The workers of a program share the port.
 
     Raises:
         InvalidConfigurationError: The address is malformed, or cannot be listened on.
@@ -64,7 +67,9 @@ async def reporting_readiness(is_ready: Callable[[], bool]) -> AsyncIterator[Non
         return
     connections: _Connections = {}
     host, colon, port = listen.rpartition(":")
-    if not (colon and port.isascii() and port.isdigit() and 0 < int(port[:6]) <= _MAX_PORT):
+    # Six digits are enough to exceed `_MAX_PORT`, so a longer number is not converted in full.
+    has_valid_port = colon and port.isascii() and port.isdigit() and 0 < int(port[:6]) <= _MAX_PORT
+    if not has_valid_port:
         raise _invalid(listen, "is not HOST:PORT; correct it")
     try:
         server = await asyncio.get_running_loop().create_server(

@@ -1,4 +1,7 @@
-"""Confines read replicas, so that a backfill takes nothing from the cluster that it reads."""
+"""Limits the calls of read replicas, so that their backfills do not slow the cluster that they read.
+
+A read replica is another cluster that serves this cluster's tiered records read-only.
+"""
 
 import asyncio
 import time
@@ -21,12 +24,12 @@ _MAX_WAIT_S: Final = 1.0
 _PAUSE_MS: Final = 500
 # A read that is shorter than its reservation ends the wait of the next one early.
 _RECHECK_S: Final = 0.02
-# Not `retry_after_ms`, with which the RPC client would repeat the call out of turn, and at a
-# process that has not cached the segment.
+# The pause is not sent as `retry_after_ms`, because the RPC client would then repeat the call out
+# of turn, and at a process that has not cached the segment.
 _PAUSE_KEY: Final = "replicaPauseMs"
 
 Sending = Callable[[Any], Awaitable[None]]
-"""Is awaited before each message of a stream."""
+"""A callback that is awaited with each message of a stream, before the message is sent."""
 
 
 def serves_read_replica() -> bool:
@@ -42,11 +45,12 @@ def replica_pause_s(error: BaseException | None) -> float | None:
 
 
 class ReadReplicaLimits:
-    """One share of a server for all read replicas together.
+    """The limits on concurrent calls and on bytes per second that all read replicas share at a server.
 
-    A read of records waits for the rate before it begins, and is then sent at full speed, so the
-    limit never breaks one off. Other streams are small, and readers depend on them. They count
-    towards the rate, but do not wait for records.
+    A read of records reserves its bytes and waits for the rate before it begins. It is then sent at
+    full speed, so the limit never breaks a read off. Other streams are small, and readers depend on
+    them. Their bytes count towards the total (`_all_bytes`), but they wait only for one another
+    (`_other_bytes`), never behind records.
     """
 
     def __init__(
@@ -61,7 +65,9 @@ class ReadReplicaLimits:
 
     @asynccontextmanager
     async def admitted(self, method: str) -> AsyncIterator[None]:
-        """Holds a slot during a read replica's call. The role's rules apply even on a server without authorization.
+        """Holds one of the call slots during a read replica's call.
+
+        Only the RPCs of the replica role are admitted, even on a server without authorization.
 
         Raises:
             PermissionDeniedError: The RPC is not one of the reads that a read replica needs.
@@ -76,10 +82,14 @@ class ReadReplicaLimits:
 
     @asynccontextmanager
     async def streaming(self, method: str, request: Any) -> AsyncIterator[Sending]:
-        """Applies the rate to a stream of responses.
+        """Applies the rate to a stream of responses, and yields the callback to await before each message.
+
+        A read of records first reserves the most bytes that it can return. Bytes beyond the
+        reservation are charged as they are sent, and unused bytes are refunded at the end.
 
         Raises:
-            QuotaExceededError: A read of records would wait for more than a second; see `replica_pause_s`.
+            QuotaExceededError: A read of records would wait for more than a second.
+                `replica_pause_s` reads from the error how long to pause.
         """
         if not method.endswith(_RECORD_STREAMS):
             yield self.sending
@@ -109,6 +119,11 @@ class ReadReplicaLimits:
             await asyncio.sleep(delay_s)
 
     async def _reserve(self, size_bytes: int) -> None:
+        """Waits behind earlier reads until the rate allows another, and charges `size_bytes` for it.
+
+        Raises:
+            QuotaExceededError: The expected wait is longer than `_MAX_WAIT_S`.
+        """
         wait_s = self._all_bytes.delay_s() + self._queued_bytes / self._rate
         if wait_s > _MAX_WAIT_S:
             raise QuotaExceededError(

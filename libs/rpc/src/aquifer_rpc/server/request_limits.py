@@ -29,10 +29,10 @@ _OF_REQUEST: Final[Mapping[str, Bound]] = {
 
 
 def check_elements(request: object) -> None:
-    """Counts the entries of all lists and maps in a request, at any depth.
+    """Refuses a request whose lists and maps, at any depth, have too many entries in total.
 
     Raises:
-        InvalidRequestError: There are too many.
+        InvalidRequestError: The request exceeds the limit for its type.
     """
     if not isinstance(request, Message) or not _fields_with_lists(request.DESCRIPTOR):
         return
@@ -51,9 +51,9 @@ def _count(message: Any, limit: int) -> int:
             count += _count(value, limit - count) if message.HasField(field.name) else 0
             continue
         count += len(value)
-        kind = field.message_type
-        if kind is not None and _fields_with_lists(kind):
-            is_map = kind.GetOptions().map_entry
+        element_type = field.message_type
+        if element_type is not None and _fields_with_lists(element_type):
+            is_map = element_type.GetOptions().map_entry
             for element in value.values() if is_map else value:
                 if count > limit:
                     break
@@ -67,6 +67,7 @@ def _fields_with_lists(descriptor: Any) -> tuple[Any, ...]:
 
 
 def _has_list(field: Any, within: frozenset[str]) -> bool:
+    """Whether a field is a list or map, or contains one. `within` stops recursive message types."""
     kind = field.message_type
     if field.is_repeated or kind is None or kind.full_name in within:
         return bool(field.is_repeated)

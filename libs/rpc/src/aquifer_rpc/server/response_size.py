@@ -15,7 +15,10 @@ _LIST_BYTES: Final = DEFAULT_MESSAGE_BYTES - 1024
 def first_that_fit[Entry: Message](
     entries: Iterable[Entry], max_bytes: int = _LIST_BYTES
 ) -> list[Entry]:
-    """The leading entries that fit into a response, and at least one. For callers that ask for the rest later."""
+    """Returns the leading entries that fit into a response, and at least the first even if it does not.
+
+    Use it for RPCs whose callers ask for the rest later.
+    """
     kept: list[Entry] = []
     for entry in entries:
         max_bytes -= entry.ByteSize() + _ENTRY_HEADER_BYTES
@@ -26,9 +29,14 @@ def first_that_fit[Entry: Message](
 
 
 def split_page(response: Any, max_bytes: int) -> Iterator[Any]:
-    """Yields a message of a stream, in several encoded parts if it is too large and consists only of a list."""
+    """Yields a stream's response, split into several messages if it exceeds `max_bytes`.
+
+    Only a response whose sole field is a list of messages can be split, and its parts are yielded
+    already serialized. Any other response is yielded unchanged.
+    """
     fields = response.DESCRIPTOR.fields if isinstance(response, Message) else ()
-    if len(fields) != 1 or not fields[0].is_repeated or fields[0].message_type is None:
+    is_indivisible = len(fields) != 1 or not fields[0].is_repeated or fields[0].message_type is None
+    if is_indivisible:
         yield response
         return
     encoded, name = response.SerializeToString(), fields[0].name

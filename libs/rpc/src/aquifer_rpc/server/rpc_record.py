@@ -52,7 +52,14 @@ _SERVER_FAULTS: Final = frozenset(_LEVELS) - {StatusCode.RESOURCE_EXHAUSTED}
 
 
 class _Names(NamedTuple):
-    """Values shared by all RPCs of a method."""
+    """The telemetry values that all calls of a method share.
+
+    Attributes:
+        span: The span's name.
+        attributes: The span's attributes.
+        dimension: The attributes of the metric of calls in flight.
+        quiet: Whether a successful call is logged only at level debug.
+    """
 
     span: str
     attributes: Mapping[str, str]
@@ -78,9 +85,10 @@ def _names(method: str) -> _Names:
 
 
 class RpcRecord:
-    """One RPC from its start to its outcome; a context manager around the handler."""
+    """Records the span, metrics and log line of one served RPC. It is a context manager around the handler."""
 
     def __init__(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> None:
+        """Adopts the caller's request id and trace for the current task, and starts the span."""
         metadata = request_context.text_metadata(context.invocation_metadata())
         self._method = method
         self._names = _names(method)
@@ -125,12 +133,12 @@ class RpcRecord:
             otel_context.detach(self._token)
 
     async def fail(self, error: BaseException, context: grpc.aio.ServicerContext[Any, Any]) -> None:
-        """Aborts the RPC with the error's status.
+        """Records an error, and aborts the RPC with the error's status. It never returns normally.
 
         Raises:
-            grpc.aio.AbortError: always, once the status is sent.
-            asyncio.CancelledError: no status can be sent, since a message still waits for a
-                consumer that does not read; gRPC then resets the RPC.
+            grpc.aio.AbortError: The status was sent.
+            asyncio.CancelledError: No status can be sent, because an earlier message still waits
+                for a caller that does not read. gRPC then resets the RPC.
         """
         status = to_status(error, self.request_id)
         self._error = error
@@ -155,9 +163,14 @@ class RpcRecord:
         self.code = StatusCode.CANCELLED
 
     def _log(self, duration_s: float) -> None:
+        """Writes the RPC's log line, at a level that depends on its status code.
+
+        Routine successes, and refusals that only slow a read replica down, are logged at level
+        debug.
+        """
         level = _LEVELS.get(self.code, logging.INFO)
-        is_paced = replica_pause_s(self._error) is not None
-        if is_paced or (self.code is StatusCode.OK and self._names.quiet):
+        is_throttled_read_replica = replica_pause_s(self._error) is not None
+        if is_throttled_read_replica or (self.code is StatusCode.OK and self._names.quiet):
             level = logging.DEBUG
         if level < _THRESHOLD.level:
             return

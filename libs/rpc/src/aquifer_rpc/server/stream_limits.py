@@ -21,7 +21,10 @@ _OPEN_STREAMS: Final[Mapping[str, Bound]] = {
 _REFUSAL_KEPT_S: Final = 15.0
 """Several times the backoff of a caller that keeps trying."""
 READ_WITHOUT_PAUSE: Final = frozenset({f"{_MANAGER}Fetch"})
-"""Streams that hold one of few slots. The callers of others may read as slowly as their deadline allows."""
+"""Streams whose callers must keep reading, because each stream holds one of a few slots.
+
+The callers of other streams may read as slowly as their deadline allows.
+"""
 
 
 class OpenStreams:
@@ -63,7 +66,7 @@ def busy(bound: Bound, amount: int) -> RemoteStorageUnavailableError:
 
 
 async def unless_stalled[T](step: Awaitable[T]) -> T:
-    """Waits for the caller to send or read a message; raises `DeadlineExceededError` if it does not."""
+    """Awaits a stream's read or write, and raises `DeadlineExceededError` if the caller stalls it."""
     bound = bounds.STREAM_STALL
     try:
         async with asyncio.timeout(bound.most):

@@ -7,12 +7,16 @@ _DISPATCH_MODULE = "aquifer_rpc.server.methods"
 
 
 def innermost_frame(error: BaseException) -> str:
-    """`module:function` of the innermost frame in Aquifer's code, else of the innermost frame of all."""
+    """Returns `module:function` for the traceback's innermost frame in Aquifer's code.
+
+    The module that dispatches RPCs does not count. Without such a frame, it returns the innermost
+    frame of all.
+    """
     location = "the handler"
-    ours = ""
+    aquifer_location = ""
     for frame, _line in traceback.walk_tb(error.__traceback__):
         name = str(frame.f_globals.get("__name__", ""))
         location = f"{name}:{frame.f_code.co_qualname}"
         if name.startswith(_OURS) and name != _DISPATCH_MODULE:
-            ours = location
-    return ours or location
+            aquifer_location = location
+    return aquifer_location or location

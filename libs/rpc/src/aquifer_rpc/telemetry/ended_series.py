@@ -1,6 +1,7 @@
-"""Frees the SDK's memory of series that are no longer observed.
+"""Frees the OpenTelemetry SDK's memory of metric series that are no longer observed.
 
-The SDK stops exporting such a series, but keeps its state until the process ends, and has no public way to drop it.
+The SDK stops exporting such a series, but keeps its state until the process ends, and has no public
+way to drop it.
 """
 
 from typing import Any
@@ -14,13 +15,17 @@ logger = structlog.get_logger(__name__)
 
 
 class ForgettingReader(PeriodicExportingMetricReader):
-    """Drops the series of observable instruments that an export lacks, once `provider` is set."""
+    """A metric reader that drops the state of each observable series that is missing from an export.
+
+    It does so only once `provider` is set.
+    """
 
     provider: MeterProvider | None = None
 
     def _receive_metrics(
         self, metrics_data: MetricsData, timeout_millis: float = 10_000, **options: Any
     ) -> None:
+        """Drops the ended series and exports. Stops dropping for good if the SDK's internals differ."""
         try:
             self._forget_all_but(metrics_data)
         except AttributeError as error:  # another version of the SDK
@@ -29,9 +34,11 @@ class ForgettingReader(PeriodicExportingMetricReader):
         super()._receive_metrics(metrics_data, timeout_millis, **options)
 
     def _forget_all_but(self, exported: MetricsData) -> None:
+        """Deletes the SDK's private state of the observable series that are not in `exported`."""
         if self.provider is None:
             return
-        # A data point shares its attributes with the state that it came from.
+        # A data point has the same attributes object as the state that it came from, so the
+        # object's id identifies the series.
         kept = {
             id(point.attributes)
             for resource in exported.resource_metrics

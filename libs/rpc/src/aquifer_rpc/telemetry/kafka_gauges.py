@@ -1,6 +1,7 @@
 """Gauges of Apache Kafka's tiering.
 
-They come from the stored reports, so brokers need no telemetry, and may all be down.
+They come from the reports that Aquifer's plugin in each broker has stored in the metadata service.
+The brokers therefore need no telemetry, and may all be down.
 """
 
 import asyncio
@@ -35,10 +36,10 @@ _GAUGES: Final[weakref.WeakSet[KafkaGauges]] = weakref.WeakSet()
 
 
 class KafkaGauges:
-    """Reports the values of the last `record` for as long as it exists.
+    """Exports the values of the last `record` call, for as long as this object exists.
 
     Attributes:
-        callers: The running brokers, with whom they cannot reach.
+        callers: The running brokers, each with the service replicas that it cannot reach.
         levels: By cluster id and broker id, the highest cluster level that each plugin supports.
     """
 
@@ -49,16 +50,18 @@ class KafkaGauges:
         revisions: Callable[[int], Awaitable[object]] | None = None,
         watch_refusal: Callable[[], str] = str,
     ) -> None:
-        """Does no I/O.
+        """Creates the gauges without any I/O.
 
         Args:
-            revisions: returns a value that stays equal until a report changes, or passes the given age in milliseconds.
-            watch_refusal: returns why the process refuses watches, or nothing.
+            brokers: Yields each broker's last report.
+            revisions: Returns a value that stays equal until a report changes, or becomes older
+                than the given number of milliseconds.
+            watch_refusal: Returns why this process refuses watches, or an empty string.
         """
         self._revisions = revisions
         self._watch_refusal = watch_refusal
-        self._measured: object = None
-        self._reported: set[Finding] = set()
+        self._last_revisions: object = None
+        self._broker_findings: set[Finding] = set()
         self._brokers = brokers
         self._findings = FindingsGauge()
         self.values: _Values = {}
@@ -67,20 +70,23 @@ class KafkaGauges:
         _GAUGES.add(self)
 
     async def record(self) -> None:
-        """Reads all reports, unless none has changed."""
+        """Updates the gauges. The reports are read again only if one has changed."""
         revisions = await self._revisions(reports.SILENT_MS) if self._revisions else object()
-        if revisions != self._measured:
+        if revisions != self._last_revisions:
             await self._read_reports()
-            self._measured = revisions
-        self._findings.record([*self._reported, *reports.refusal_findings(self._watch_refusal())])
+            self._last_revisions = revisions
+        self._findings.record(
+            [*self._broker_findings, *reports.refusal_findings(self._watch_refusal())]
+        )
 
     async def _read_reports(self) -> None:
+        """Reads all brokers' reports, and recomputes the values, findings, levels and callers."""
         clusters = defaultdict(list)
         async for broker in self._brokers():
             clusters[broker.report.cluster_id].append(broker)
         values: _Values = {metric: Counter() for metric in _METRICS}
-        # In a thread, so that calls are served while a large cluster is summed.
-        self._reported = await asyncio.to_thread(
+        # A thread does the summing, so that calls are served meanwhile even for a large cluster.
+        self._broker_findings = await asyncio.to_thread(
             lambda: {
                 finding for brokers in clusters.values() for finding in _measure(brokers, values)
             }
@@ -100,7 +106,7 @@ class KafkaGauges:
 
 
 def _measure(brokers: Sequence[reports.ReportedBroker], values: _Values) -> Iterator[Finding]:
-    """Adds one cluster to the values, and yields its findings."""
+    """Adds one cluster's copy lag and failing tasks to `values`, and yields the cluster's findings."""
     cluster_id = brokers[0].report.cluster_id
     lag_bytes, lag_ms, failing = (values[metric] for metric in _METRICS)
     yield from map(reports.silence_finding, reports.missed_brokers(brokers))

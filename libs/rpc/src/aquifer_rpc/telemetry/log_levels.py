@@ -25,23 +25,24 @@ class Threshold:
 
 
 class LogLevels:
-    """The level of each logger, as a number of `logging`.
+    """The level of each logger, as a number of the `logging` module.
 
-    A logger without its own has that of its nearest parent, or of `ROOT`.
+    A logger without a level of its own has that of its nearest parent, or of `ROOT`.
 
-    Libraries have no loggers here. They follow `ROOT`, but never below `LIBRARY_FLOOR`.
+    The loggers of libraries are not listed here. They follow `ROOT`, but never go below
+    `LIBRARY_FLOOR`.
     """
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
-        self._own = {ROOT: logging.INFO}
+        self._own_levels = {ROOT: logging.INFO}
         self._thresholds: dict[str, Threshold] = {}
         self._governs_libraries = False
 
     def start_at(self, level: int) -> None:
         """Gives every logger the configured level, and takes charge of the libraries' levels."""
         with self._lock:
-            self._own = {}
+            self._own_levels = {}
             self._governs_libraries = True
             self.change(ROOT, level)
 
@@ -51,8 +52,9 @@ class LogLevels:
             return self._thresholds.setdefault(name, Threshold(self._level_of(name)))
 
     def current(self) -> dict[str, int]:
-        """The level of `ROOT`, of each loaded module that logs, and of their packages, by name."""
-        # structlog creates a module's logger only for its first line.
+        """Returns the levels of `ROOT`, of each loaded module that logs, and of their packages, by name."""
+        # structlog creates a module's logger only for its first line, so `_thresholds` lacks the
+        # modules that have not logged yet.
         modules = [
             name
             for name, module in sys.modules.copy().items()
@@ -65,22 +67,27 @@ class LogLevels:
             return {name: self._level_of(name) for name in sorted(names)}
 
     def change(self, name: str, level: int | None) -> None:
-        """Sets a logger's own level. None removes it, except from `ROOT`, which always has one."""
+        """Sets a logger's own level, and updates all thresholds and the libraries' levels.
+
+        None makes the logger inherit its level again. `ROOT` always keeps a level.
+        """
         with self._lock:
             if level is not None:
-                self._own[name] = level
+                self._own_levels[name] = level
             elif name != ROOT:
-                self._own.pop(name, None)
+                self._own_levels.pop(name, None)
             for logger_name, threshold in self._thresholds.copy().items():
                 threshold.level = self._level_of(logger_name)
             if self._governs_libraries:
-                logging.getLogger().setLevel(max(self._own[ROOT], LIBRARY_FLOOR))
+                logging.getLogger().setLevel(max(self._own_levels[ROOT], LIBRARY_FLOOR))
                 for noisy in _NOISY:
-                    logging.getLogger(noisy).setLevel(max(self._own[ROOT], logging.WARNING))
+                    logging.getLogger(noisy).setLevel(max(self._own_levels[ROOT], logging.WARNING))
 
     def _level_of(self, name: str) -> int:
-        levels = (self._own[ancestor] for ancestor in _path(name) if ancestor in self._own)
-        return next(levels, self._own[ROOT])
+        levels = (
+            self._own_levels[ancestor] for ancestor in _path(name) if ancestor in self._own_levels
+        )
+        return next(levels, self._own_levels[ROOT])
 
 
 def _path(name: str) -> Iterator[str]:

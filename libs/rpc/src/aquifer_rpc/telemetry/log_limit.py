@@ -15,11 +15,12 @@ _KIND_FIELDS: Final = ("event", "method", "code", "loop")
 
 
 class FailureLogLimit:
-    """A structlog processor that passes a burst of each kind of failure, then one line per interval.
+    """A structlog processor that passes a burst of each kind of failure, and then one line per interval.
 
-    A failure is a line with `error` or `exc_info`, or one about a `client`, who can provoke it at
-    will. The next line that passes carries the number dropped in `suppressed`. Other lines, such as
-    records of deletions, are never dropped. Audit events have a limit of their own.
+    A failure is a line with `error` or `exc_info`, or a line about a `client`, who can provoke it
+    at will. Lines are of one kind if their `_KIND_FIELDS` are equal. The next line that passes has
+    the number of dropped lines in `suppressed`. Other lines, such as records of deletions, are
+    never dropped. Audit events have a limit of their own.
     """
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
@@ -31,7 +32,7 @@ class FailureLogLimit:
     def __call__(
         self, _logger: Any, level: str, event: structlog.typing.EventDict
     ) -> structlog.typing.EventDict:
-        """Returns the event, or raises `DropEvent`."""
+        """Returns the event if it may be written, and otherwise counts it and raises `DropEvent`."""
         is_failure = event.get("error") or event.get("exc_info") or event.get("client")
         if level == "critical" or not is_failure or event.get("event") == "audit":
             return event
@@ -51,9 +52,9 @@ class FailureLogLimit:
 
 
 class LibraryLogLimit(logging.Filter):
-    """The same limit for each statement of a library that logs a warning or an error.
+    """Applies `FailureLogLimit` to libraries' warnings and errors, separately for each line of source.
 
-    A caller can provoke some of them with every request, for example with an invalid `tracestate`.
+    A caller can provoke some of these with every request, for example with an invalid `tracestate`.
     """
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
@@ -61,12 +62,12 @@ class LibraryLogLimit(logging.Filter):
         self._limit = FailureLogLimit(now_s)
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Whether the record is written."""
+        """Returns whether to write the record. If so, it gets the number of records dropped before it."""
         if record.levelno < logging.WARNING:
             return True
-        kind = {"event": f"{record.pathname}:{record.lineno}", "error": True}
+        stand_in_event = {"event": f"{record.pathname}:{record.lineno}", "error": True}
         try:
-            event = self._limit(None, record.levelname.lower(), kind)
+            event = self._limit(None, record.levelname.lower(), stand_in_event)
         except structlog.DropEvent:
             return False
         if "suppressed" in event:

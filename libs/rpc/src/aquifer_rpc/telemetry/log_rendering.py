@@ -1,4 +1,8 @@
-"""Renders log events. Whatever a value holds, it cannot forge a line, drive a terminal or fill the log."""
+"""Renders log events. Whatever a value holds, it cannot forge a line, drive a terminal or fill the log.
+
+Each field of an event is truncated to a budget of characters, and `room` is what is left of that
+budget.
+"""
 
 import traceback
 from collections.abc import Mapping
@@ -14,16 +18,20 @@ from aquifer_rpc.settings import LogFormat
 
 _SCALARS: Final = (bool, int, float, type(None))
 _MAX_DEPTH: Final = 16
+_SCALAR_CHARACTERS: Final = 8
+"""The estimated length of a rendered number, boolean, None or placeholder."""
+_PUNCTUATION_CHARACTERS: Final = 4
+"""The estimated length of the quotes or brackets and the separator around a value."""
 _INDENT: Final = "  "
 _BLOCKS: Final = ("exception", "stack")
 """Fields that the text format writes below the line."""
 
 
 def renderers(log_format: LogFormat, *, colors: bool) -> list[Processor]:
-    """The last processors of every log event."""
+    """Returns the last processors of every log event, which truncate, escape and format it."""
     shared: list[Processor] = [_bound, structlog.processors.ExceptionRenderer(_traceback)]
     if log_format is LogFormat.JSON:
-        # It escapes everything but printable ASCII.
+        # The JSON renderer itself escapes everything but printable ASCII.
         return [*shared, structlog.processors.JSONRenderer()]
     plain = structlog.dev.plain_traceback
     text = structlog.dev.ConsoleRenderer(colors=colors, exception_formatter=plain)
@@ -50,23 +58,24 @@ def _bound(_logger: Any, _level: str, event: EventDict) -> EventDict:
 
 
 def _bounded(value: Any, room: int, depth: int) -> tuple[Any, int]:
-    """A copy of about `room` characters at most, and the room that is left."""
+    """Returns a copy of the value that is truncated to about `room` characters, and the room left."""
     if isinstance(value, str):
         text = _cut(value)
-        return text, room - len(text) - 4
+        return text, room - len(text) - _PUNCTUATION_CHARACTERS
     if isinstance(value, _SCALARS):
-        return value, room - 8
+        return value, room - _SCALAR_CHARACTERS
     if not isinstance(value, list | tuple | Mapping):
         text = _cut(repr(value))
         return _Verbatim(text), room - len(text)
     if depth == _MAX_DEPTH:
-        return "...", room - 8
+        return "...", room - _SCALAR_CHARACTERS
     if isinstance(value, Mapping):
-        return _bounded_map(value, room - 4, depth + 1)
-    return _bounded_list(value, room - 4, depth + 1)
+        return _bounded_map(value, room - _PUNCTUATION_CHARACTERS, depth + 1)
+    return _bounded_list(value, room - _PUNCTUATION_CHARACTERS, depth + 1)
 
 
 def _bounded_list(values: list[Any] | tuple[Any, ...], room: int, depth: int) -> tuple[Any, int]:
+    """Returns a copy of the items that fit into `room`, with a note on the rest, and the room left."""
     kept: list[Any] = []
     for value in values:
         if room <= 0:
@@ -78,9 +87,11 @@ def _bounded_list(values: list[Any] | tuple[Any, ...], room: int, depth: int) ->
 
 
 def _bounded_map(values: Mapping[Any, Any], room: int, depth: int) -> tuple[Any, int]:
+    """Returns a copy of the entries that fit into `room`, with a note on the rest, and the room left."""
     kept: dict[Any, Any] = {}
     for key, value in values.items():
-        # Small fields after a long list, such as its count, are still written.
+        # A map may overdraw its room, so that small fields after a long list, such as the list's
+        # count, are still written.
         if room <= -LOG_VALUE.most:
             kept["..."] = f"[{len(values) - len(kept)} more]"
             break
@@ -96,17 +107,23 @@ def _cut(text: str) -> str:
 
 
 def _traceback(exc_info: ExcInfo) -> str:
-    """Python's traceback, with each exception's message on one line."""
+    """Returns Python's traceback, escaped so that each exception's message stays on one line."""
     parts = []
     for part in traceback.format_exception(*exc_info):
         text = _cut(part.removesuffix("\n"))
+        # Only Python's own parts, the frames and the texts between chained exceptions, keep their
+        # line breaks.
         is_layout = text.lstrip(" |").startswith(('File "', "\n"))
         parts.append(escaped_lines(text) if is_layout else escaped(text))
     return "\n".join(parts)
 
 
 def _escape(_logger: Any, _level: str, event: EventDict) -> EventDict:
-    """Escapes what the text format would write as it is. Only the start of an event is not indented."""
+    """Escapes the keys and values that the text format would otherwise write verbatim.
+
+    Tracebacks and stacks keep their lines but are indented, so that only the start of an event is
+    at the margin.
+    """
     safe: EventDict = {}
     for key, value in event.items():
         if key in _BLOCKS and value is not None:

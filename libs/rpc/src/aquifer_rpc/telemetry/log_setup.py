@@ -53,23 +53,25 @@ def configure_logging(
 ) -> None:
     """Configures logging for the process, including libraries. Call it before anything is logged.
 
-    A forked worker may call it again with its number, which every line then has.
+    A forked worker may call it again with its number as `worker`, which is then added to every
+    line.
     """
     level = getattr(logging, settings.level.value.upper())
     LOG_LEVELS.start_at(level)
-    shared: list[structlog.typing.Processor] = [
+    common_processors: list[structlog.typing.Processor] = [
         structlog.contextvars.merge_contextvars,
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
         add_trace_context,
     ]
     if service_name:
-        shared.append(_adder_of("service", service_name))
+        common_processors.append(_adder_of("service", service_name))
     if worker is not None:
-        shared.append(_adder_of("worker", worker))
+        common_processors.append(_adder_of("worker", worker))
     rendering = renderers(settings.format, colors=bool(sys.stderr and sys.stderr.isatty()))
-    # Our own lines do not pass through the standard library, which costs more than all the rest of a log line.
-    processors = [*shared, *rendering]
+    # Aquifer's own lines bypass the `logging` module, which would cost more than all the rest of
+    # writing a line. Only the libraries' lines go through the handler below.
+    processors = [*common_processors, *rendering]
     stream = LogStream(sys.stderr or sys.stdout, lambda lines: _lines_lost(processors, lines))
     structlog.configure(
         processors=[_unless_debugging(FailureLogLimit()), *processors],
@@ -78,7 +80,7 @@ def configure_logging(
         cache_logger_on_first_use=True,
     )
     formatter = structlog.stdlib.ProcessorFormatter(
-        foreign_pre_chain=[*shared, structlog.stdlib.ExtraAdder()],
+        foreign_pre_chain=[*common_processors, structlog.stdlib.ExtraAdder()],
         processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *rendering],
     )
     handler = logging.StreamHandler(sys.stderr)
@@ -111,7 +113,10 @@ def _unless_debugging(limit: FailureLogLimit) -> structlog.typing.Processor:
 
 
 def _is_news(record: logging.LogRecord) -> bool:
-    """Filter out failures to respond to a disconnected client; the RPC has its own log line."""
+    """Whether to keep a gRPC log record. A failure to respond to a disconnected client is dropped.
+
+    The RPC has its own log line.
+    """
     return not str(record.msg).startswith("ExecuteBatchError raised in core")
 
 
@@ -139,7 +144,7 @@ def log_failure(event: str, error: BaseException, service_name: str) -> None:
 
 
 def _log_uncaught() -> None:
-    """Logs what Python would write to standard error unescaped."""
+    """Sends warnings and uncaught exceptions to the log. Python would write them to stderr unescaped."""
     logging.captureWarnings(capture=True)
     sys.excepthook = lambda *exc_info: logger.critical("uncaught_exception", exc_info=exc_info)
 

@@ -15,18 +15,19 @@ class LogStream:
         """`notice` formats the message that reports lost lines."""
         self._inner = inner
         self._notice = notice
-        self._lost = 0
+        self._lost_lines = 0
 
     def write(self, text: str) -> int:
+        """Writes and flushes one line, after a notice of any lost lines. A failure is only counted."""
         try:
-            if self._lost:
-                self._inner.write(self._notice(self._lost) + "\n")
+            if self._lost_lines:
+                self._inner.write(self._notice(self._lost_lines) + "\n")
                 self._inner.flush()
-                self._lost = 0
+                self._lost_lines = 0
             self._inner.write(text)
             self._inner.flush()
         except OSError:
-            self._lost += 1
+            self._lost_lines += 1
         return len(text)
 
     def flush(self) -> None:

@@ -1,7 +1,7 @@
-"""Counters that are split by a name which users choose, and whose series end.
+"""Counters with one series for each name that users choose, such as a topic's. These series can end.
 
-A counter of the SDK exports each series until the process ends. These keep their own totals, and
-the SDK only observes them.
+A counter of the OpenTelemetry SDK exports each series until the process ends. The counters here
+keep their own totals, and the SDK only observes them.
 """
 
 import time
@@ -34,7 +34,8 @@ class _Series:
 class NamedCounter:
     """A counter whose first attribute has at most `max_series` values at a time.
 
-    The exporter's thread only removes idle series.
+    Further values are counted under `(other)`. The exporter's thread never adds to a series; it
+    only removes idle ones.
     """
 
     def __init__(
@@ -73,6 +74,7 @@ class NamedCounter:
         return self._series.setdefault(values, _Series(attributes, self._now_s()))
 
     def _observe(self, _options: CallbackOptions) -> Iterable[Observation]:
+        """Returns each series' total for an export, and removes those unchanged for `IDLE_S`."""
         now_s, observations = self._now_s(), []
         for values, series in self._series.copy().items():
             if (total := series.total) != series.exported:

@@ -21,10 +21,13 @@ _MAX_POINTS: Final = 4_000
 
 
 def span_exporter(to: Destination) -> SpanExporter:
-    """Create an OTLP span exporter. It reads the variables for headers and compression itself.
+    """Creates an OTLP span exporter for gRPC or HTTP.
+
+    The exporter reads the `OTEL_*` variables for headers and compression itself. A gRPC exporter
+    with TLS files is recreated when the files change.
 
     Raises:
-        InvalidConfigurationError: a TLS file is unreadable, or the files do not match.
+        InvalidConfigurationError: A TLS file is unreadable, or the files do not match.
     """
     files = _files(to)
     if not to.is_grpc:
@@ -41,7 +44,14 @@ def span_exporter(to: Destination) -> SpanExporter:
 
 
 def metric_exporter(to: Destination) -> MetricExporter:
-    """Create an OTLP metric exporter; see `span_exporter`."""
+    """Creates an OTLP metric exporter for gRPC or HTTP.
+
+    The exporter reads the `OTEL_*` variables for headers and compression itself. A gRPC exporter
+    with TLS files is recreated when the files change.
+
+    Raises:
+        InvalidConfigurationError: A TLS file is unreadable, or the files do not match.
+    """
     files = _files(to)
     if not to.is_grpc:
         from opentelemetry.exporter.otlp.proto.http import metric_exporter  # noqa: PLC0415 - slow
@@ -65,7 +75,7 @@ def _is_plain(to: Destination) -> bool:
 
 
 def _files(to: Destination) -> TlsFiles | None:
-    """Return the configured TLS files; None without TLS or without files."""
+    """Returns the TLS files that the `OTEL_*` variables name, or None for plaintext or if none is set."""
     authorities, certificates, key = (
         Path(path) if (path := variable(otlp_name(to.signal, option))) else None
         for option in ("CERTIFICATE", "CLIENT_CERTIFICATE", "CLIENT_KEY")
@@ -89,7 +99,7 @@ class _Renewed[E: SpanExporter | MetricExporter]:
         self.newest: E = make(client_credentials(self._material))
 
     def current(self) -> E:
-        """Checks the files and returns the current exporter."""
+        """Returns the exporter, after replacing it if the TLS files have changed."""
         material = self._files.current()
         if material is not self._material:
             former, self.newest = self.newest, self._make(client_credentials(material))
