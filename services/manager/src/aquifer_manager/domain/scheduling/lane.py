@@ -1,4 +1,10 @@
-"""Runs the tasks of one type by due time, with bounded concurrency."""
+"""Runs the tasks of one type by due time, with bounded concurrency.
+
+The queue is a heap of (due time, ticket, task entry). Scheduling a task again gives it a new
+*ticket* and leaves its old item in the heap. An item whose ticket differs from its entry's is
+*stale*, and is skipped. A *waiter* is the future of a caller that has requested a run with
+`run_now`.
+"""
 
 import asyncio
 import contextvars
@@ -35,6 +41,8 @@ _SETTLING_SHARE: Final = 0.5
 """The share of the interval between a change and the run that it causes. A copy changes a log
 several times within seconds.
 """
+_NOT_QUEUED: Final = -1
+"""The ticket of a task that has no current item in the queue."""
 _MAX_STALE_ENTRIES: Final = 1000
 _POSTPONED_S: Final = 10.0
 _MAX_POSTPONED_MS: Final = 300_000
@@ -138,6 +146,7 @@ class TaskLane:
         """Adds a task that is due now, unless it exists."""
         entry = self._entries.get(key)
         if entry is not None and entry.removed:
+            # The task was discarded during a run that is still in progress, so it is revived.
             entry.removed = False
             entry.due_again = True
         elif entry is None:
@@ -156,20 +165,25 @@ class TaskLane:
             self._drop(entry)
 
     def due_now(self, key: TaskKey) -> None:
-        """Makes a task due; during a run, right after it. Unknown tasks are ignored."""
+        """Makes a task due now, even if it is idle or paused. Unknown tasks are ignored.
+
+        A task that is running becomes due as soon as that run ends.
+        """
         entry = self._entries.get(key)
         if entry is None:
             return
         if entry.running:
             entry.due_again = True
         elif entry.idle or entry.due_s > self._clock.monotonic_s() or entry.ticket < 0:
+            # A task that is already queued and due is left alone, and keeps its place in the queue.
             self._end_idle(entry)
             self._schedule(entry, 0.0)
 
     def activate(self, key: TaskKey, change: LogChange | None = None) -> None:
-        """Has an idle task run within the interval, unless it does not depend on the given change.
+        """Schedules an idle task to run within the interval. Unknown tasks are ignored.
 
-        Unknown tasks are ignored.
+        If `change` is given, the task stays idle unless that change of its log may give it work. A
+        task that is running does not become idle after that run.
         """
         entry = self._entries.get(key)
         if entry is None:
@@ -227,7 +241,10 @@ class TaskLane:
         )
 
     def due_within(self, horizon_s: float, max_tasks: int) -> list[TaskKey]:
-        """A bounded list of the earliest tasks due within the given time."""
+        """Returns up to `max_tasks` tasks that are due within `horizon_s`, earliest first.
+
+        The tasks stay queued.
+        """
         until_s = self._clock.monotonic_s() + horizon_s
         due: list[tuple[float, int, TaskEntry]] = []
         while self._heap and self._heap[0][0] <= until_s and len(due) < max_tasks:
@@ -239,9 +256,9 @@ class TaskLane:
         return [entry.key for _, _, entry in due]
 
     def has_room(self) -> bool:
-        """Whether a slot is free and no task is waiting."""
+        """Whether a slot is free and no due task is waiting for it."""
         while self._heap and self._heap[0][2].ticket != self._heap[0][1]:
-            heapq.heappop(self._heap)
+            heapq.heappop(self._heap)  # a stale item
         is_due = bool(self._heap) and self._heap[0][0] <= self._clock.monotonic_s()
         return self._is_slot_free() and not is_due
 
@@ -271,6 +288,11 @@ class TaskLane:
                 )
 
     async def _next_due(self) -> TaskEntry | None:
+        """Waits for a free slot and a due task, and takes that task from the queue.
+
+        Unless a caller waits for its run, a task that must give way is queued again for later, and
+        a paused task stays out of the queue. Returns None once the lane is stopping.
+        """
         while not self._stopping:
             self._wake.clear()
             if not self._is_slot_free():
@@ -282,9 +304,10 @@ class TaskLane:
                 if entry.ticket == ticket and due_s > now_s:
                     break
                 heapq.heappop(self._heap)
-                if entry.ticket != ticket:
+                is_stale = entry.ticket != ticket
+                if is_stale:
                     continue
-                entry.ticket = -1
+                entry.ticket = _NOT_QUEUED
                 self._end_idle(entry)
                 if not entry.is_asked_for and self._is_postponed(entry, now_s):
                     self._schedule(entry, _POSTPONED_S)
@@ -306,7 +329,7 @@ class TaskLane:
         return self._running - self._lent() < self._settings.size
 
     async def _sleep(self, delay_s: float | None) -> None:
-        """Waits for the next due time or until something changes."""
+        """Waits until the lane is woken, or for at most `delay_s` if that is given."""
         if delay_s is None:
             await self._wake.wait()
             return
@@ -327,6 +350,11 @@ class TaskLane:
             self._wake.set()
 
     async def _run_once(self, entry: TaskEntry) -> None:
+        """Runs a task within the time limit, records the result, and schedules what follows.
+
+        A run that nobody requested is skipped, and not counted, if the refreshed gate shows that
+        its partition is paused.
+        """
         waiters = entry.waiting_for_turn + entry.waiters
         entry.waiters, entry.waiting_for_turn = [], []
         entry.due_again = entry.has_changed = False
@@ -337,46 +365,54 @@ class TaskLane:
                     await self._gate.refresh_if_stale()
                     if self._is_paused(entry):
                         entry.runs -= 1
-                        self._ended(entry, 0.0)
+                        self._end_run(entry, 0.0)
                         return
                 outcome = await self._runner(entry.key)
         except KeyboardInterrupt, SystemExit:
             raise
         except BaseException as error:
             if errors.is_really_cancelled(error):
-                self._ended(entry, 0.0)
+                self._end_run(entry, 0.0)
                 raise
             limit_s = self._settings.run_timeout_s if deadline.expired() else None
-            self._failed(entry, errors.explained(self.name, entry.key, error, limit_s), waiters)
+            self._record_failure(
+                entry, errors.explained(self.name, entry.key, error, limit_s), waiters
+            )
         else:
-            self._succeeded(entry, outcome, waiters)
+            self._record_outcome(entry, outcome, waiters)
 
-    def _succeeded(
+    def _record_outcome(
         self, entry: TaskEntry, outcome: TaskOutcome, waiters: list[asyncio.Future[TaskOutcome]]
     ) -> None:
+        """Records a run that did not fail, schedules the task again, and answers the waiters.
+
+        A run that was deferred before it did anything does not count, and its waiters wait for the
+        next run.
+        """
         entry.deferred = outcome.deferred
         if outcome.deferred and not outcome.actions:
             entry.runs -= 1
             entry.waiting_for_turn += waiters
-            self._ended(entry, self._pause_s(outcome))
+            self._end_run(entry, self._delay_after_s(outcome))
             return
         if entry.consecutive_failures:
             logger.info("task_recovered", lane=self.name, failures=entry.consecutive_failures)
         entry.succeeded(outcome, self._clock.monotonic_s())
         if outcome.more_work:
-            self._ended(entry, 0.0)
+            self._end_run(entry, 0.0)
         else:
-            self._ended(entry, self._pause_s(outcome), outcome.idle)
+            self._end_run(entry, self._delay_after_s(outcome), outcome.idle)
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(outcome)
 
-    def _pause_s(self, outcome: TaskOutcome) -> float:
+    def _delay_after_s(self, outcome: TaskOutcome) -> float:
         return self._settings.interval_s if outcome.retry_in_s is None else outcome.retry_in_s
 
-    def _failed(
+    def _record_failure(
         self, entry: TaskEntry, error: BaseException, waiters: list[asyncio.Future[TaskOutcome]]
     ) -> None:
+        """Records and logs a failed run, schedules a retry after the backoff, and fails the waiters."""
         entry.failed(error)
         delay_s = self._settings.backoff.delay_s(entry.consecutive_failures)
         logger.warning(
@@ -390,14 +426,19 @@ class TaskLane:
             retry_in_s=round(delay_s, 3),
             exc_info=None if isinstance(error, AquiferError) else error,
         )
-        self._ended(entry, delay_s)
+        self._end_run(entry, delay_s)
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_exception(
                     error if isinstance(error, Exception) else errors.foreign_error(error)
                 )
 
-    def _ended(self, entry: TaskEntry, delay_s: float, idle: Idle | None = None) -> None:
+    def _end_run(self, entry: TaskEntry, delay_s: float, idle: Idle | None = None) -> None:
+        """Drops a task after its run, schedules it again, or makes it idle.
+
+        `delay_s` is the time until the next periodic run. `idle` is set if the run reported that
+        the task may become idle.
+        """
         entry.running, entry.ended_s = False, self._clock.monotonic_s()
         if entry.removed:
             self._drop(entry)
@@ -408,7 +449,7 @@ class TaskLane:
         else:
             entry.idle = idle
             self._idle[entry.key] = self._active.pop(entry.key)
-            # An estimate for operators; the sweep does not use it.
+            # Estimates for operators when the sweep will reach the task. The sweep does not use it.
             sweeps = math.ceil(len(self._idle) / self._swept_per_interval())
             entry.due_s = entry.ended_s + sweeps * self._settings.interval_s
             self._set_timer(entry)
@@ -417,10 +458,11 @@ class TaskLane:
         return max(_SWEPT_PER_INTERVAL, math.ceil(len(self._entries) / _MAX_SWEEP_INTERVALS))
 
     def _set_timer(self, entry: TaskEntry) -> None:
+        """Queues an idle task for the wall-clock time at which something becomes due, if any."""
         if entry.idle and entry.idle.until_ms is not None:
-            swept_s = entry.due_s
+            sweep_estimate_s = entry.due_s
             self._schedule_paced(entry, (entry.idle.until_ms - expiry_time_ms(self._clock)) / 1000)
-            entry.due_s = min(entry.due_s, swept_s)
+            entry.due_s = min(entry.due_s, sweep_estimate_s)
 
     def _activate(self, entry: TaskEntry, delay_s: float) -> None:
         self._end_idle(entry)
@@ -439,11 +481,12 @@ class TaskLane:
         self._schedule(entry, max(0.0, delay_s, earliest_s))
 
     def _schedule(self, entry: TaskEntry, delay_s: float) -> None:
+        """Queues a task to run after `delay_s`, which makes any earlier item of the task stale."""
         entry.due_s = self._clock.monotonic_s() + delay_s
         entry.ticket = next(self._tickets)
         heapq.heappush(self._heap, (entry.due_s, entry.ticket, entry))
         if len(self._heap) > 2 * len(self._entries) + _MAX_STALE_ENTRIES:
-            # A timer that was replaced would stay until its time, which may be years away.
+            # A stale item would otherwise stay until its due time, which may be years away.
             self._heap = [
                 (at_s, ticket, task) for at_s, ticket, task in self._heap if task.ticket == ticket
             ]
@@ -451,7 +494,8 @@ class TaskLane:
         self._wake.set()
 
     def _drop(self, entry: TaskEntry) -> None:
-        entry.ticket = -1
+        """Forgets a task, and fails the callers that still wait for a run of it."""
+        entry.ticket = _NOT_QUEUED
         if self._entries.pop(entry.key, None) is not None:
             del (self._idle if entry.idle else self._active)[entry.key]
             tip = entry.key.topic_id_partition

@@ -1,4 +1,8 @@
-"""Task scheduler with one lane per task type, so a stuck copy cannot block expiration."""
+"""Schedules the partitions' tasks in one lane per task type, so a stuck copy cannot block expiration.
+
+A *lane* runs the tasks of one type with a limited number of slots. An *idle* task does not run at
+every interval, but waits until it is *activated* by a change or by the periodic *sweep*.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
@@ -49,9 +53,10 @@ class Scheduler:
         """Creates one lane per task type.
 
         Args:
-            stop_grace_s: runs still in progress this long after the end began are cancelled.
-            lent: lent slots by task type (see `TaskLane`).
-            on_asked: called with partitions whose tasks are triggered by a change.
+            stop_grace_s: runs still in progress this long after the exit began are cancelled.
+            lent: for each task type, returns how many slots stalled runs have lent out. The lane
+                may start that many more runs.
+            on_asked: called with each partition whose tasks are set, triggered or requested.
             gate: blocks copying, rewriting and expiration of paused partitions.
         """
         self.gives_way: Callable[[TopicIdPartition], bool] = lambda _: False
@@ -82,6 +87,7 @@ class Scheduler:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        """Stops the lanes, and cancels the runs that have not ended within the grace period."""
         for lane in self._lanes.values():
             lane.stop()
         try:
@@ -115,22 +121,26 @@ class Scheduler:
                 self._lanes[key.type].due_now(key)
 
     def activate(self, keys: Iterable[TaskKey], change: LogChange | None = None) -> None:
-        """Has idle tasks run within their interval. With a `change`, only those that depend on it do."""
+        """Schedules idle tasks to run within their interval.
+
+        If `change` is given, only the tasks that may have work after that change are scheduled.
+        """
         for key in keys:
             self._on_asked(key.topic_id_partition)
             if key.type in self._lanes:
                 self._lanes[key.type].activate(key, change)
 
     def activate_partition(self, tip: TopicIdPartition, *, but: TaskKey | None = None) -> None:
-        """Has all idle tasks of a partition run within their interval."""
+        """Schedules all idle tasks of a partition, except `but`, to run within their interval."""
         self.activate(
             key for lane in self._lanes.values() for key in lane.keys_of(tip) if key != but
         )
 
     async def sweep(self) -> None:
-        """Activates some idle tasks of each type, and follows jumps of the wall clock.
+        """Activates the tasks that have been idle longest in each lane. Call it once per task interval.
 
-        Call it once per task interval.
+        If the wall clock has jumped against the monotonic one, the timers of idle tasks are
+        recomputed too.
         """
         offset_ms = self._wall_offset_ms()
         has_jumped = abs(offset_ms - self._clock_offset_ms) > _CLOCK_JUMP_MS
@@ -194,8 +204,10 @@ class Scheduler:
         return expiry_time_ms(self._clock) - round(self._clock.monotonic_s() * 1000)
 
     async def _run(self, runner: TaskRunner, key: TaskKey) -> TaskOutcome:
-        """Runs a task. If it may have changed the partition's remote segments, the partition's
-        other tasks look again.
+        """Runs a task, and then activates the partition's other tasks if its segments may have changed.
+
+        A run may have changed the remote segments if it failed or reported an action, unless it is
+        a follower task.
         """
         may_have_changed = True
         try:
@@ -207,6 +219,7 @@ class Scheduler:
                 self.activate_partition(key.topic_id_partition, but=key)
 
     async def _keep_running(self, lane: TaskLane) -> None:
+        """Runs a lane until it is stopped, and restarts it after a pause whenever it fails."""
         while True:
             try:
                 await lane.run()

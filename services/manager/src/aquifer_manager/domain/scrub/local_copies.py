@@ -1,4 +1,4 @@
-"""Finds the leader's segments that hold the records of a remote one, whatever their bounds."""
+"""Finds the leader's local segments that hold a remote segment's records, whatever their bounds."""
 
 from collections.abc import Mapping, Sequence
 
@@ -21,31 +21,37 @@ def local_copies(log: LogDescription, segment: RemoteLogSegmentMetadata) -> list
         local
         for local in log.segments
         if (
-            shared := range(
+            shared_offsets := range(
                 max(local.base_offset, wanted.start), min(local.end_offset + 1, wanted.stop)
             )
         )
         and local.end_offset < log.last_stable_offset
-        and _within(shared, log.lineage()) == _within(shared, segment.segment_leader_epochs)
+        and _epochs_within(shared_offsets, log.lineage())
+        == _epochs_within(shared_offsets, segment.segment_leader_epochs)
     ]
 
 
 def replaces(
     copies: Sequence[RolledSegment], segment: RemoteLogSegmentMetadata, log_start_offset: int
 ) -> bool:
-    """Whether the copies have all its records.
+    """Whether the local segments `copies` have all records of a remote segment from the log start on.
 
-    Fewer bytes for the same offsets mean that the leader has lost or compacted some.
+    They must cover its offsets, and have at least as many bytes, because fewer bytes mean that the
+    leader has lost or compacted some records. Sizes are not compared if the local segments start
+    later than the remote one.
     """
     held = [range(copy.base_offset, copy.end_offset + 1) for copy in copies]
     if not copies or without([offsets_of(segment, log_start_offset)], held):
         return False
-    is_cut = copies[0].base_offset > segment.start_offset
-    return is_cut or sum(copy.size_bytes for copy in copies) >= segment.segment_size_bytes
+    starts_later = copies[0].base_offset > segment.start_offset
+    return starts_later or sum(copy.size_bytes for copy in copies) >= segment.segment_size_bytes
 
 
-def _within(offsets: range, epochs: Mapping[int, int]) -> dict[int, int]:
-    """The leader epoch that begins at each offset where it changes."""
+def _epochs_within(offsets: range, epochs: Mapping[int, int]) -> dict[int, int]:
+    """Returns the leader epochs within `offsets`, keyed by the offset at which each begins there.
+
+    `epochs` maps each leader epoch to its start offset.
+    """
     return {
         max(start, offsets.start): epoch
         for epoch, start in sorted(epochs.items())

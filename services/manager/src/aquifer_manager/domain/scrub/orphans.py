@@ -1,4 +1,4 @@
-"""Decides whether a stored segment unknown to metadata is safe to delete."""
+"""Decides whether a stored segment that metadata does not list (an *extra* one) is safe to delete."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -61,16 +61,17 @@ async def partition_knowledge(
     Raises:
         RemoteStorageUnavailableError: metadata did not respond; nothing is concluded.
     """
-    wanted = sorted(set(epochs)) or [0]
+    sorted_epochs = sorted(set(epochs)) or [0]
     try:
-        await metadata.remote_log_segment_metadata(tip, wanted[0], 0)
+        # Only the error matters: a lookup fails once the partition's deletion has finished.
+        await metadata.remote_log_segment_metadata(tip, sorted_epochs[0], 0)
     except RemoteResourceNotFoundError as error:
         if error.reason is not ErrorReason.PARTITION_NOT_FOUND:
             raise
         return PartitionKnowledge(deleted=True, known=True)
     earliest = await metadata.earliest_log_offset(tip)
     known = earliest is not None
-    for epoch in wanted:
+    for epoch in sorted_epochs:
         if known:
             break
         known = await metadata.highest_offset_for_epoch(tip, epoch) is not None
@@ -85,7 +86,7 @@ async def classify_extra(
     *,
     any_listed: bool,
 ) -> ExtraReason | None:
-    """Classify a stored segment; None if metadata has it in any state but deleted.
+    """Returns why a stored segment is extra, or None if metadata has it in any state but deleted.
 
     Args:
         segment: the metadata in its manifest.
@@ -97,15 +98,16 @@ async def classify_extra(
         RemoteStorageUnavailableError: metadata did not respond; nothing is concluded.
     """
     if history := await metadata.segment_history(segment.segment_id):
-        gone = history[-1].to_state is RemoteLogSegmentState.DELETE_SEGMENT_FINISHED
-        return ExtraReason.DELETED_IN_METADATA if gone else None
+        is_deleted = history[-1].to_state is RemoteLogSegmentState.DELETE_SEGMENT_FINISHED
+        return ExtraReason.DELETED_IN_METADATA if is_deleted else None
     tip = segment.topic_id_partition
     knowledge = await partition_knowledge(metadata, tip, segment.segment_leader_epochs)
     if knowledge.deleted:
         return ExtraReason.PARTITION_DELETED
     if not any_listed and not knowledge.known:
         return ExtraReason.PARTITION_UNKNOWN
-    start = max(knowledge.earliest_offset or 0, 0 if log is None else log.log_start_offset)
-    if coverage.left(log, start):
+    log_start = max(knowledge.earliest_offset or 0, 0 if log is None else log.log_start_offset)
+    uncovered_ranges = coverage.left(log, log_start)
+    if uncovered_ranges:
         return ExtraReason.MAY_BE_THE_ONLY_COPY
     return ExtraReason.NOT_IN_METADATA

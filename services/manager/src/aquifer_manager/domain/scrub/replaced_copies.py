@@ -25,8 +25,9 @@ _FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 
 class ReplacedCopies:
-    """Finds and restores the segments that a lost one replaced.
+    """Finds and restores the segments that a lost segment replaced when a rewrite produced it.
 
+    A segment's *generation* is 0 for a broker's copy, and rises with each rewrite in the partition.
     Methods raise `AquiferError` if metadata or the store fails.
     """
 
@@ -38,16 +39,18 @@ class ReplacedCopies:
         self._clock = clock
 
     async def of(self, lost: RemoteLogSegmentMetadata) -> list[RemoteLogSegmentMetadata]:
-        """Returns the replaced segments within a lost one's offsets that are intact and cannot
-        bring back an erased key.
+        """Returns the intact replaced segments within the offsets of `lost` that are safe to restore.
+
+        A segment is left out if a later one of them has replaced it in turn, or if it could bring
+        back a value whose tombstone a later compaction has removed.
         """
-        if not lost.generation:
+        if not lost.generation:  # a broker's copy has replaced nothing
             return []
         async with closing(
             listed_segments(self._metadata, lost.topic_id_partition, lost.start_offset)
         ) as listing:
             listed = [segment async for segment in listing]
-        inputs = await self._seen(
+        inputs = await self._intact(
             [
                 segment
                 for segment in listed
@@ -58,18 +61,20 @@ class ReplacedCopies:
                 <= lost.end_offset
             ]
         )
-        newer = [
+        later_rewrites = [
             other
             for other in listed
             if other.state is _FINISHED and other.generation > lost.generation
         ]
-        later = await self._seen(newer) if inputs and lost.is_compacted else []
+        intact_later_rewrites = (
+            await self._intact(later_rewrites) if inputs and lost.is_compacted else []
+        )
         outdated = outdated_segments(inputs)
         return [
             segment
             for segment in inputs
             if segment.segment_id.id not in outdated
-            and not any(has_outlived(segment, other, [lost]) for other in later)
+            and not any(has_outlived(segment, other, [lost]) for other in intact_later_rewrites)
         ]
 
     async def copy(self, assignment: Assignment, segment: RemoteLogSegmentMetadata) -> None:
@@ -104,9 +109,10 @@ class ReplacedCopies:
         )
         await self._metadata.update_remote_log_segment_metadata(update, leader_epoch=epoch)
 
-    async def _seen(
+    async def _intact(
         self, segments: Sequence[RemoteLogSegmentMetadata]
     ) -> list[RemoteLogSegmentMetadata]:
+        """Returns the segments whose objects are all in the store, as their manifests describe them."""
         return [
             stored
             for segment in segments
@@ -116,7 +122,7 @@ class ReplacedCopies:
 
 @dataclass(frozen=True, slots=True)
 class _StoredLog:
-    """Implements `LogSource`."""
+    """Implements `LogSource` by reading a segment's batches back from the store."""
 
     storage: RemoteStorageManager
     segment: RemoteLogSegmentMetadata

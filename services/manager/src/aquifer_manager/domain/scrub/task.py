@@ -1,4 +1,10 @@
-"""Compares a partition's metadata with the stored objects and their checksums."""
+"""Compares a partition's metadata with the stored objects and their checksums.
+
+A segment is *listed* if metadata lists it. A listed segment can be *missing* from the store or
+*corrupt*. An unlisted segment in the store is *extra*, and a *proven orphan* if it is safe to
+delete. A segment's *coverage* tells which of its offsets other segments have. Each *finding* is a
+`TaskAction`.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -70,7 +76,7 @@ class ScrubTask:
     ) -> None:
         self._storage = storage
         self._metadata = metadata
-        self._healing = healing
+        self._repair = healing
         self._clock = clock
         self._telemetry = telemetry
         self._grace_ms = grace_ms
@@ -91,50 +97,62 @@ class ScrubTask:
             deep: reads every byte back; otherwise only existence is checked.
             heal: removes proven orphans and copies missing segments again; otherwise remedies are
                 only reported. A failed repair keeps its finding, with the reason.
-            discard_lost, gaps: see `RunTaskRequest`.
+            discard_lost: with `heal`, also replaces corrupt segments, and deletes the missing and
+                corrupt ones that cannot be copied again.
+            gaps: the partition's recorded gaps. A segment can span a gap without having its
+                records, so an orphan within a gap is never removed as a duplicate.
 
         Raises:
             AquiferError: metadata or storage did not respond; nothing is concluded from that.
         """
         tip = key.topic_id_partition
         with self._telemetry.span("scrub", tip, {"deep": int(deep), "heal": int(heal)}):
-            unlisted, all_listed = await self._unlisted(tip)
-            checked = await self._checked(tip, deep=deep)
-            suspects, coverages = await self._rechecked(tip, unlisted, checked)
-            log = await self._healing.leader_log(tip)
-            actions = await self._extra(unlisted, coverages, log, gaps)
+            unlisted, has_all_unlisted = await self._find_unlisted(tip)
+            checked = await self._check_listed(tip, deep=deep)
+            damaged, coverages = await self._recheck(tip, unlisted, checked)
+            log = await self._repair.leader_log(tip)
+            actions = await self._find_extra(unlisted, coverages, log, gaps)
             actions += [
-                await self._healing.advise(finding, coverages.of(finding.segment.segment_id.id))
-                for finding in suspects
+                await self._repair.advise(finding, coverages.of(finding.segment.segment_id.id))
+                for finding in damaged
             ]
-            actions = [await self._noted_if_readable(action) for action in actions]
+            actions = [await self._warn_if_readable(action) for action in actions]
             if heal:
                 actions = [
-                    await self._healed(action, discard_lost=discard_lost) for action in actions
+                    await self._heal(action, discard_lost=discard_lost) for action in actions
                 ]
-        more = not all_listed or checked.to_offset is not None
-        return TaskOutcome(actions=tuple(actions), more_work=more)
+        ended_early = not has_all_unlisted or checked.to_offset is not None
+        return TaskOutcome(actions=tuple(actions), more_work=ended_early)
 
-    async def _unlisted(self, tip: TopicIdPartition) -> tuple[list[RemoteLogSegmentMetadata], bool]:
-        """Stored segments past the grace period that metadata does not list, and whether the list is complete."""
-        oldest_ms = expiry_time_ms(self._clock) - self._grace_ms
+    async def _find_unlisted(
+        self, tip: TopicIdPartition
+    ) -> tuple[list[RemoteLogSegmentMetadata], bool]:
+        """Returns the unlisted segments older than the grace period, and whether those are all.
+
+        At most `_MAX_FINDINGS` segments are returned.
+        """
+        cutoff_ms = expiry_time_ms(self._clock) - self._grace_ms
         segments: list[RemoteLogSegmentMetadata] = []
         async with closing(unlisted_segments(self._storage, self._metadata, tip)) as unlisted:
             async for segment in unlisted:
-                if segment.event_timestamp_ms > oldest_ms:
+                if segment.event_timestamp_ms > cutoff_ms:
                     continue
                 if len(segments) == _MAX_FINDINGS:
                     return segments, False
                 segments.append(segment)
         return segments, True
 
-    async def _checked(self, tip: TopicIdPartition, *, deep: bool) -> _Checked:
+    async def _check_listed(self, tip: TopicIdPartition, *, deep: bool) -> _Checked:
+        """Checks the finished segments that metadata lists, and stops after `_MAX_FINDINGS` findings.
+
+        Segments that start after the last one that was listed when the check began are skipped.
+        """
         findings: list[TaskAction] = []
-        last = await self._last_start_offset(tip)
+        last_start_offset = await self._last_start_offset(tip)
         async with closing(segment_pages(self._metadata, tip)) as pages:
             async for page in pages:
                 for segment in page:
-                    if segment.start_offset > last:
+                    if segment.start_offset > last_start_offset:
                         return _Checked(findings=findings)
                     if segment.state is not _FINISHED:
                         continue
@@ -152,31 +170,42 @@ class ScrubTask:
                 last = segment.start_offset
         return last
 
-    async def _rechecked(
+    async def _recheck(
         self, tip: TopicIdPartition, unlisted: list[RemoteLogSegmentMetadata], checked: _Checked
     ) -> tuple[list[TaskAction], Coverages]:
-        """Findings whose segments are still finished in metadata, and the coverage of intact segments."""
+        """Lists metadata again to confirm the findings of `checked`, and to compute coverage.
+
+        Returns the findings whose segments are still finished in metadata, and the coverage of the
+        unlisted and the damaged segments by the other segments in the checked range.
+        """
         suspects = {finding.segment.segment_id.id: finding for finding in checked.findings}
         coverages = Coverages([*unlisted, *(finding.segment for finding in checked.findings)])
-        still: set[KafkaUuid] = set()
+        still_finished: set[KafkaUuid] = set()
         if not suspects and not unlisted:
             return [], coverages
         async with closing(listed_segments(self._metadata, tip)) as listing:
             async for segment in listing:
                 if segment.segment_id.id in suspects:
                     if segment.state is _FINISHED:
-                        still.add(segment.segment_id.id)
+                        still_finished.add(segment.segment_id.id)
                 elif checked.to_offset is None or segment.start_offset <= checked.to_offset:
                     coverages.note(segment)
-        return [finding for key, finding in suspects.items() if key in still], coverages
+        return [
+            finding for segment_id, finding in suspects.items() if segment_id in still_finished
+        ], coverages
 
-    async def _extra(
+    async def _find_extra(
         self,
         unlisted: list[RemoteLogSegmentMetadata],
         coverages: Coverages,
         log: LogDescription | None,
         gaps: Sequence[range],
     ) -> list[TaskAction]:
+        """Returns a finding for each unlisted segment that is extra, with a remedy if it may be removed.
+
+        `log` is the leader's log, if known. Other segments can span one of the `gaps` without
+        having its records, so they do not prove that a segment in a gap is a duplicate.
+        """
         findings = []
         for segment in unlisted:
             coverage = coverages.of(segment.segment_id.id)
@@ -198,6 +227,10 @@ class ScrubTask:
         return [finding for finding in findings if await is_stored(self._storage, finding.segment)]
 
     async def _check(self, segment: RemoteLogSegmentMetadata, *, deep: bool) -> TaskAction | None:
+        """Returns a finding if a segment is missing or corrupt, or None if it is intact.
+
+        Checksums of the data are verified only if `deep` is set.
+        """
         try:
             # Check that the objects exist before verifying.
             await self._storage.describe_segment(segment)
@@ -217,9 +250,10 @@ class ScrubTask:
             )
         return None
 
-    async def _noted_if_readable(self, finding: TaskAction) -> TaskAction:
-        """Adds a warning if part of a damaged segment is still readable, because accepting the loss
-        gives up that part too.
+    async def _warn_if_readable(self, finding: TaskAction) -> TaskAction:
+        """Returns the finding, with a warning if its segment has no remedy but is partly readable.
+
+        Accepting the loss of such a segment gives up the readable part too.
         """
         if finding.action is ActionKind.EXTRA or finding.remedy is not Remedy.NONE:
             return finding
@@ -234,27 +268,32 @@ class ScrubTask:
         note = "some of its records can still be consumed; copy them before you accept the loss"
         return replace(finding, detail="; ".join(filter(None, (finding.detail, note))))
 
-    async def _healed(self, finding: TaskAction, *, discard_lost: bool) -> TaskAction:
-        """Applies the remedy and returns the finding with the outcome."""
+    async def _heal(self, finding: TaskAction, *, discard_lost: bool) -> TaskAction:
+        """Applies a finding's remedy, and returns the finding with the outcome or the error.
+
+        With `discard_lost`, a missing or corrupt segment that cannot simply be removed is replaced
+        as far as its records still exist, and is then deleted. A manifest without a log is removed
+        too.
+        """
         may_discard = discard_lost and finding.action is not ActionKind.EXTRA
         try:
             if discard_lost and await self._is_bare_manifest(finding):
-                return await self._healing.remove(replace(finding, remedy=Remedy.REMOVE))
+                return await self._repair.remove(replace(finding, remedy=Remedy.REMOVE))
             if finding.remedy is Remedy.NONE and not may_discard:
                 return finding
             if may_discard and finding.remedy is not Remedy.REMOVE:
                 if await self._check(finding.segment, deep=True) is None:
                     return _without_remedy(finding, "it is intact now")
-                return await self._healing.replace_or_discard(finding)
+                return await self._repair.replace_or_discard(finding)
             is_missing = finding.action is ActionKind.MISSING
-            return await (self._healing.heal_missing if is_missing else self._remove)(finding)
+            return await (self._repair.heal_missing if is_missing else self._remove_orphan)(finding)
         except AquiferError as error:
             segment_id = str(finding.segment.segment_id.id)
             logger.warning("finding_not_healed", segment_id=segment_id, error=str(error))
             return replace(finding, detail=f"{error.reason.value}: {error.message}")
 
     async def _is_bare_manifest(self, finding: TaskAction) -> bool:
-        """Whether an unknown segment has no log in the store, and so is no copy of anything."""
+        """Whether a segment reported as possibly the only copy has no log object, and so no records."""
         if finding.reason != ExtraReason.MAY_BE_THE_ONLY_COPY:
             return False
         try:
@@ -263,8 +302,11 @@ class ScrubTask:
             return error.metadata.get("part") == "log"
         return False
 
-    async def _remove(self, finding: TaskAction) -> TaskAction:
-        """Removes an orphan, if the proof still holds."""
+    async def _remove_orphan(self, finding: TaskAction) -> TaskAction:
+        """Removes an orphan, if a new look at metadata and the leader still proves that it is safe.
+
+        An overlapping segment counts towards the proof only if its objects are in the store.
+        """
         segment = finding.segment
         tip = segment.topic_id_partition
         coverage, any_listed = Coverage(segment), False
@@ -280,11 +322,11 @@ class ScrubTask:
                 elif await self._check(other, deep=False) is None:
                     any_listed = True
                     coverage.note(other)
-        log = await self._healing.leader_log(tip)
+        log = await self._repair.leader_log(tip)
         reason = await classify_extra(self._metadata, segment, coverage, log, any_listed=any_listed)
         if reason is None or not reason.proven:
             return _without_remedy(finding, "it is no longer a proven orphan")
-        return await self._healing.remove(finding)
+        return await self._repair.remove(finding)
 
 
 def _without_remedy(finding: TaskAction, detail: str) -> TaskAction:
