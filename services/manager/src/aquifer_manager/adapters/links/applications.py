@@ -1,4 +1,8 @@
-"""Reads which clients use which topics of the source, so that the checklist has whole applications."""
+"""Reads which clients use which topics of a link's source cluster.
+
+A promotion makes linked topics writable here. Its checklist uses this knowledge to warn if only
+some of an application's topics would be promoted.
+"""
 
 import math
 from collections import defaultdict
@@ -22,26 +26,32 @@ from aquifer_manager.domain.links.checklist import (
 )
 
 _INTERVAL_S: Final = 10.0
-_PAUSE: Final = 100
+_PAUSE_FACTOR: Final = 100
 """A reading of the producers asks about every partition of the source, so the next one waits this
 many times as long.
 """
-_LAST_PAUSE: Final = 20
-"""Likewise, for the last look of a promotion and after a failure."""
+_URGENT_PAUSE_FACTOR: Final = 20
+"""Replaces `_PAUSE_FACTOR` for a promotion's last reading of the source, and after a failure."""
 
 
 class Applications:
-    """The source's clients, as far as the link's user may see them."""
+    """The source's producers and Streams applications, as far as the link's user may see them.
+
+    A *probe* asks the source about a made-up topic name that ends in `SAMPLE`. If the source denies
+    the probe, it would also hide real topics with such names from the link's user.
+    """
 
     def __init__(self, context: LinkContext, topics: Topics, groups: GroupOffsets) -> None:
         self._context = context
         self._topics = topics
         self._groups = groups
+        # By topic: the ids of all its producers, and of the transactional ones.
         self._producers: dict[str, set[int]] = {}
         self._transactional: dict[str, set[int]] = {}
         self._failures: dict[str, AquiferError] = {}
         self._unreadable: set[str] = set()
-        self._denied: set[str] = set()
+        # The Streams groups whose probe was denied, and `SAMPLE` if the general probe was.
+        self._denied_probes: set[str] = set()
         self._probed: dict[str, str] = {}
         self._read_s, self._took_s = -math.inf, 0.0
 
@@ -50,15 +60,19 @@ class Applications:
         self._read_s, self._unreadable, self._probed = -math.inf, set(), {}
 
     def unchecked(self) -> list[str]:
-        """What the link's user may not see, with the remedy."""
+        """Returns a text for each check that the link's user lacks the rights for, with the remedy."""
         what = "whether the moved clients also use"
         texts = named(f"{what} these topics", self._unreadable)
-        if SAMPLE in self._denied:
+        if SAMPLE in self._denied_probes:
             texts.append(f"{what} topics that the source hides from the link")
         return [f"{text}; grant the link's user Read on all topics" for text in texts]
 
     def items(self, chosen: Set[str]) -> list[Item]:
-        """The open items for a promotion of some topics."""
+        """Returns the checklist items that stand in the way of promoting the `chosen` topics.
+
+        The items name the other topics that the same transactions or clients use, running Kafka
+        Connect workers, and the clients whose topics could not be read.
+        """
         context, topics, groups = self._context, self._topics, self._groups
         usage = Usage(
             topics=topics.at_source,
@@ -66,44 +80,57 @@ class Applications:
             read=groups.topics,
             producers=self._producers,
         )
-        bound = set(sharing(self._transactional, chosen)).intersection(topics.copying)
-        needed = {
+        sharing_transactions = set(sharing(self._transactional, chosen)).intersection(
+            topics.copying
+        )
+        left_behind = {
             topic: client
             for topic, client in usage.needed(chosen).items()
-            if topic not in topics.promoted and topic not in bound
+            if topic not in topics.promoted and topic not in sharing_transactions
         }
-        with_topics = set(map(usage.application, topics.at_source))
-        denied = (usage.readers(chosen) & self._denied) - with_topics
+        visible_applications = set(map(usage.application, topics.at_source))
+        hidden_applications = (usage.readers(chosen) & self._denied_probes) - visible_applications
         items = [
             Item(Check.TRANSACTIONS, text, "promote them too")
-            for text in named("these topics share transactions with them", bound)
+            for text in named("these topics share transactions with them", sharing_transactions)
         ]
-        if not chosen >= topics.copying.keys():
+        promotes_all = chosen >= topics.copying.keys()
+        if not promotes_all:
             items += (
                 Item.of_failure(error.message, Check.TRANSACTIONS).about(topic)
                 for topic, error in self._failures.items()
                 if topic in topics.copying
             )
-        items += needed_topics(context.run.name, context.link.topics, context.patterns, needed)
+        items += needed_topics(context.run.name, context.link.topics, context.patterns, left_behind)
         if usage.connect_clusters(chosen):
             items += active_groups(groups.workers)
-        failed = self._failures if topics.at_source - chosen - topics.promoted.keys() else {}
-        return items + unseen_clients(denied, failed)
+        staying_topics = topics.at_source - chosen - topics.promoted.keys()
+        failed = self._failures if staying_topics else {}
+        return items + unseen_clients(hidden_applications, failed)
 
     async def read(self, source: Source, *, is_last: bool) -> None:
-        """Reads the producers if that is due. The source logs each refusal, so it is not repeated until `forget`."""
+        """Reads the producers of the source's unpromoted topics, if the pause has passed.
+
+        `is_last` marks the last reading before a promotion, for which the pause is shorter. The
+        source logs each refusal, so a denied topic outside the link is not asked about again until
+        `forget`.
+        """
         clock = self._context.clock
         is_urgent = is_last or self._failures
         pause_s = (
-            _LAST_PAUSE * self._took_s if is_urgent else max(_INTERVAL_S, _PAUSE * self._took_s)
+            _URGENT_PAUSE_FACTOR * self._took_s
+            if is_urgent
+            else max(_INTERVAL_S, _PAUSE_FACTOR * self._took_s)
         )
         await self._probe(source)
         if (began_s := clock.monotonic_s()) < self._read_s + pause_s:
             return
-        others = self._topics.at_source.difference(self._topics.promoted, self._unreadable)
+        names = self._topics.at_source.difference(self._topics.promoted, self._unreadable)
         # A single topic has nothing to share a producer with.
-        found = await source.topics(others) if len(others) > 1 else {}
-        listed = await source.producers(one for topic in found.values() for one in topic.partitions)
+        found = await source.topics(names) if len(names) > 1 else {}
+        listed = await source.producers(
+            described for topic in found.values() for described in topic.partitions
+        )
         self._producers, self._transactional = defaultdict(set), defaultdict(set)
         self._failures = {}
         for partition, result in listed.items():
@@ -114,13 +141,17 @@ class Applications:
                 self._failures[topic] = result
             else:
                 self._producers[topic].update(result)
+                # `result` maps each producer id to whether that producer is transactional.
                 self._transactional[topic].update(filter(result.get, result))
         self._read_s, self._took_s = began_s, clock.monotonic_s() - began_s
 
     async def _probe(self, source: Source) -> None:
-        """Finds out whether the source hides any topic, and whether it would hide those of each Streams application."""
+        """Probes whether the source hides topics in general, and those of each Streams application.
+
+        The probes are repeated only if the set of applications has changed, or after `forget`.
+        """
         names = {f"{group}-{SAMPLE}": group for group in self._groups.streams} | {SAMPLE: SAMPLE}
         if names != self._probed:
             codes = await source.topic_errors(names)
             denied = (name for name in names if codes.get(name) == "topic_authorization_failed")
-            self._denied, self._probed = {names[name] for name in denied}, names
+            self._denied_probes, self._probed = {names[name] for name in denied}, names

@@ -1,4 +1,8 @@
-"""Runs the steps of a link's partitions on a few connections. Partitions that lack little share their requests."""
+"""Copies a link's partitions from the source cluster over a small pool of connections.
+
+A *step* copies at most one segment of a partition. Partitions that are only a few records behind
+share one fetch from their leader.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -21,7 +25,7 @@ logger = structlog.get_logger(__name__)
 
 COPIERS: Final = 16
 
-_TOGETHER: Final = 32
+_PARTITIONS_PER_FETCH: Final = 32
 """The partitions of one fetch. They take their steps at the same time, and so share the calls to
 the metadata service too.
 """
@@ -30,7 +34,7 @@ Due = tuple[TopicCopy, PartitionCopy]
 
 
 class Copiers:
-    """The running steps. The owner calls `close`."""
+    """The tasks that copy partitions, and their connections. The owner calls `close`."""
 
     def __init__(self, context: LinkContext, sources: Iterable[Source]) -> None:
         self._context = context
@@ -45,19 +49,24 @@ class Copiers:
         await self._tasks.close()
 
     def start(self, due: Iterable[Due]) -> None:
-        """Copies partitions until each has caught up or has failed. They are busy meanwhile."""
+        """Starts tasks that copy the `due` partitions until each has caught up or has failed.
+
+        A partition counts as busy until its task ends.
+        """
         by_leader = defaultdict(list)
         for topic, partition in due:
             if partition.seen and topic.configs and partition.lacks_little(topic.configs):
                 by_leader[partition.seen.partition.leader].append((topic, partition))
             else:
                 self._start(self._copy_alone(topic, partition), [partition])
-        for led in by_leader.values():
-            for start in range(0, len(led), _TOGETHER):
-                some = led[start : start + _TOGETHER]
-                self._start(self._copy_together(some), [partition for _, partition in some])
+        for of_leader in by_leader.values():
+            for start in range(0, len(of_leader), _PARTITIONS_PER_FETCH):
+                batch = of_leader[start : start + _PARTITIONS_PER_FETCH]
+                self._start(self._copy_together(batch), [partition for _, partition in batch])
 
     def _start(self, work: Coroutine[Any, Any, None], partitions: Sequence[PartitionCopy]) -> None:
+        """Runs `work` as a task, and counts `partitions` as busy until the task ends."""
+
         def ended(_: object) -> None:
             for partition in partitions:
                 partition.steps -= 1
@@ -74,19 +83,27 @@ class Copiers:
                 has_more = await partition.step(source, topic.configs)
             await asyncio.sleep(0)
 
-    async def _copy_together(self, some: Sequence[Due]) -> None:
+    async def _copy_together(self, batch: Sequence[Due]) -> None:
+        """Fetches the missing records of several partitions at once, and takes a step for each.
+
+        The partitions have the same leader. A partition continues in a task of its own if the
+        shared fetch did not return all its records, or if its step leaves more to do.
+        """
+
         async def step(topic: TopicCopy, partition: PartitionCopy) -> None:
-            rest = rests.get(logs[partition]) if partition in logs else None
-            if not (rest and topic.configs) or await partition.step(source, topic.configs, rest):
+            fetched = fetched_by_log.get(logs[partition]) if partition in logs else None
+            if not (fetched and topic.configs) or await partition.step(
+                source, topic.configs, fetched
+            ):
                 self._start(self._copy_alone(topic, partition), [partition])
 
         async with self._connection() as source:
-            logs = {one: one.seen for _, one in some if one.seen and not one.is_held}
-            offsets = {log: one.extent.end_offset for one, log in logs.items() if one.extent}
-            rests: dict[SourceLog, Fetched] = {}
+            logs = {copy: copy.seen for _, copy in batch if copy.seen and not copy.is_held}
+            offsets = {log: copy.extent.end_offset for copy, log in logs.items() if copy.extent}
+            fetched_by_log: dict[SourceLog, Fetched] = {}
             with suppress(AquiferError):  # Each partition then meets the error by itself.
-                rests = await fetch_rests(self._context, source, offsets)
-            await gather_all(step(*due) for due in some)
+                fetched_by_log = await fetch_rests(self._context, source, offsets)
+            await gather_all(step(*due) for due in batch)
 
     @asynccontextmanager
     async def _connection(self) -> AsyncIterator[Source]:

@@ -1,4 +1,8 @@
-"""Finds the topics that the source hides from a link's user, and whether it needs ACLs."""
+"""Finds the topics that a link's source cluster hides from the link's user.
+
+It also finds out whether the source serves clients that no ACL allows. `SAMPLE` is a made-up name
+with which the source's authorizer is probed.
+"""
 
 import re
 from collections.abc import Collection
@@ -40,16 +44,21 @@ class DeniedTopics:
         self._denied: list[str] = []
 
     async def look(self, source: Source) -> None:
-        """Asks for the pattern's names. The source logs each refusal, so call it rarely."""
+        """Asks the source about the link's topic pattern, and records what is absent or denied.
+
+        Each alternative of the pattern is asked for: a literal name as it is, and any other through
+        a made-up name that starts like it. The source logs each refusal, so call this rarely.
+        """
         context = self._context
-        asked = samples(context.link.topics)
+        is_literal = samples(context.link.topics)
         codes = await source.topic_errors(
-            [name for name in asked if not context.patterns.excludes(name)]
+            [name for name in is_literal if not context.patterns.excludes(name)]
         )
         denied = [name for name, code in codes.items() if code == "topic_authorization_failed"]
         absent = (name for name, code in codes.items() if code == "unknown_topic_or_partition")
-        self._absent = [name for name in absent if asked.get(name)]
-        self._denied = [name for name in denied if asked.get(name)]
+        self._absent = [name for name in absent if is_literal.get(name)]
+        self._denied = [name for name in denied if is_literal.get(name)]
+        # The other denied names are made up, and stand for the topics that a wildcard may match.
         self.denies_some = len(denied) > len(self._denied)
         self.internal = [name for name in codes if name in _INTERNAL]
 
@@ -70,19 +79,23 @@ class DeniedTopics:
 
 
 async def may_allow_everyone(source: Source, acls: Collection[Acl]) -> bool:
-    """Whether the source may let any client use a resource without an ACL.
+    """Returns whether the source may let any client use a resource that has no ACL.
 
-    Kafka shows that the config is set, but not its value. A refusal for a name without an ACL proves that it is false.
+    Kafka may show only that `allow.everyone.if.no.acl.found` is set, and not its value. The source
+    is then asked about a made-up topic or group that no ACL covers, and a refusal proves that the
+    value is false. If ACLs cover both, the result is False only if they also cover a made-up
+    transactional id.
     """
     with suppress(PermissionDeniedError):  # The refusals below can still tell.
         values = await source.broker_configs(min(source.brokers), [_ALLOW_EVERYONE])
+        # `broker_configs` returns "set" for a value that Kafka hides.
         if (value := values.get(_ALLOW_EVERYONE, "false").strip().lower()) != "set":
             return value == "true"
-    guarded = {acl.resource_type for acl in acls if covers(acl, SAMPLE)}
-    if ResourceType.TOPIC not in guarded:
+    types_with_acl = {acl.resource_type for acl in acls if covers(acl, SAMPLE)}
+    if ResourceType.TOPIC not in types_with_acl:
         return "topic_authorization_failed" not in (await source.topic_errors([SAMPLE])).values()
-    if ResourceType.GROUP not in guarded:
+    if ResourceType.GROUP not in types_with_acl:
         groups = [{"group_id": SAMPLE, "topics": ()}]
         response = await source.ask(None, "offset_fetch", groups=groups, require_stable=False)
         return not any(map(is_denied, response.groups))
-    return ResourceType.TRANSACTIONAL_ID not in guarded
+    return ResourceType.TRANSACTIONAL_ID not in types_with_acl

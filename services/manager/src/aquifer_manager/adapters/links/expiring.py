@@ -12,12 +12,12 @@ from aquifer_manager.domain.links.checklist import Item, expiring_offsets
 
 _TOPICS_PER_REQUEST: Final = 100
 _DEADLINE_S: Final = 60.0
-_PAUSE: Final = 100
+_PAUSE_FACTOR: Final = 100
 """A count reads every segment's row, so the next one waits this many times as long."""
 
 
 class ExpiringOffsets:
-    """The last count."""
+    """For each linked topic, the number of offsets that retention would delete after a promotion."""
 
     def __init__(self, context: LinkContext) -> None:
         self._context = context
@@ -31,7 +31,10 @@ class ExpiringOffsets:
         )
 
     async def count(self, copies: Collection[TopicCopy], *, anyway: bool) -> None:
-        """Counts anew if that is due, or `anyway`."""
+        """Has the metadata service count the expiring offsets of `copies`, the linked topics.
+
+        Does nothing during the pause after the previous count, unless `anyway` is set.
+        """
         context = self._context
         if (began_s := context.clock.monotonic_s()) < self._due_s and not anyway:
             return
@@ -51,4 +54,4 @@ class ExpiringOffsets:
             )
             counts.update(response.offsets)
         self._counts = counts
-        self._due_s = began_s + _PAUSE * (context.clock.monotonic_s() - began_s)
+        self._due_s = began_s + _PAUSE_FACTOR * (context.clock.monotonic_s() - began_s)

@@ -14,7 +14,7 @@ from aquifer_core.errors import (
 PATIENCE_S: Final = 30.0
 """A failure that a change of leader or a restart can cause is reported once it has lasted this long."""
 
-_PASSING: Final = (
+_TRANSIENT_ERRORS: Final = (
     UnavailableError,
     DeadlineExceededError,
     ConcurrentUpdateError,
@@ -28,17 +28,21 @@ class Failure:
 
     def __init__(self) -> None:
         self.cause = ""
-        self._reported_s = math.inf
+        self._report_from_s = math.inf
 
     def note(self, error: Exception | None, now_s: float) -> None:
-        """Records the outcome of an attempt."""
+        """Records the outcome of an attempt: its `error`, or None for a success.
+
+        A transient error is reported once attempts have failed for `PATIENCE_S`, and any other
+        error at once.
+        """
         if error is None:
-            self.cause, self._reported_s = "", math.inf
+            self.cause, self._report_from_s = "", math.inf
         else:
             self.cause = str(error) or type(error).__name__
-            due_s = now_s + (PATIENCE_S if isinstance(error, _PASSING) else 0)
-            self._reported_s = min(self._reported_s, due_s)
+            due_s = now_s + (PATIENCE_S if isinstance(error, _TRANSIENT_ERRORS) else 0)
+            self._report_from_s = min(self._report_from_s, due_s)
 
     def lasting(self, now_s: float) -> str:
-        """The cause, unless it may still pass by itself."""
-        return self.cause if now_s >= self._reported_s else ""
+        """Returns the cause, or an empty text if there is no failure or it may still be transient."""
+        return self.cause if now_s >= self._report_from_s else ""

@@ -1,4 +1,9 @@
-"""Keeps a link's topics in step with the source's, and watches the source of the promoted ones."""
+"""Keeps a link's topics in step with the topics of its source cluster.
+
+A *copy* is a linked topic or partition in this cluster. It *follows* the source by getting the
+source's configs and partition count. A *look* is one reading of the source. After a topic's
+promotion, the link *watches* the topic at the source for records that were left behind there.
+"""
 
 import math
 from collections.abc import Collection, Mapping, Sequence
@@ -27,10 +32,14 @@ logger = structlog.get_logger(__name__)
 _PARTITIONS_PER_REQUEST: Final = 2_000
 _EPOCH_STEP: Final = 1 << 19
 """A source's leader epoch is rounded up to a multiple of this, so that an election there changes nothing here."""
+_TOPIC_WEIGHT: Final = 20
+"""A topic counts as this many further partitions toward `_PARTITIONS_PER_REQUEST`."""
 _LISTING_S: Final = 0.0005
 """The pause between two listings of all the source's topics grows by this for each of their partitions."""
-_MAX_TEXTS: Final = 256 << 10
+_MAX_TEXT_CHARS: Final = 256 << 10
 """After this many characters, a report shortens its topics' texts further, so that it fits a message."""
+_PROBLEM_CHARS: Final = 400
+_SHORT_TEXT_CHARS: Final = 50
 _RECOPIES: Final = Backoff.between(1.0, 600.0)
 
 
@@ -38,8 +47,8 @@ class Topics:
     """The topics of a link.
 
     Attributes:
-        copying: By name.
-        sealed: The ids of the topics that wait to be opened.
+        copying: The topics that are being copied, by name.
+        sealed: The ids of the topics that a promotion has sealed, and that are not writable yet.
         promoted: The sealed and the writable topics, by name.
         at_source: The names of the source's topics, except those of its brokers.
         source_partitions: How many partitions the linked and promoted topics have at the source.
@@ -55,10 +64,12 @@ class Topics:
         self.has_news = False
         self._context = context
         self._protection = Protection(context)
-        self._earlier: dict[str, pb.TopicProgress] = {}
+        self._stored_progress: dict[str, pb.TopicProgress] = {}
         self._watched: dict[str, pb.TopicProgress] = {}
-        self._followed: dict[str, pb.FollowedTopic] = {}
+        self._last_sent: dict[str, pb.FollowedTopic] = {}
+        # The source's topics whose copy could not be created.
         self._refused: dict[str, Failure] = {}
+        # By name: how often a topic was copied anew, and when that may happen again.
         self._recopies: dict[str, tuple[int, float]] = {}
         self._may_retry = False
         self._listing_due_s = -math.inf
@@ -75,49 +86,60 @@ class Topics:
         return [self._watched[name] for name in names if name in self._watched]
 
     def adopt(self, state: pb.SyncLinkResponse) -> None:
-        """Takes the link's topics from the database."""
-        self._earlier |= {progress.topic_id: progress for progress in state.report.topics}
-        before, self.copying = self.copying, {}
+        """Replaces the copying, sealed and promoted topics with those that the database has.
+
+        A copy whose topic id is unchanged keeps its state in memory. The partitions of a copy that
+        has gone or was replaced are held, so that they upload no further segment.
+        """
+        self._stored_progress |= {progress.topic_id: progress for progress in state.report.topics}
+        previous, self.copying = self.copying, {}
         for topic in state.topics:
-            known = before.get(topic.name)
+            copy = previous.get(topic.name)
             if topic.sealed:
                 continue
-            if known is None or known.topic_id != topic.topic_id:
-                restarts = known.restarts + 1 if known and known.is_outdated else 0
-                known = TopicCopy(self._context, topic, self._earlier.pop(topic.topic_id, None))
-                known.restarts += restarts
-            known.grow(topic.partitions)
-            known.is_protected = topic.is_protected if topic.HasField("is_protected") else None
-            self.copying[topic.name] = known
+            if copy is None or copy.topic_id != topic.topic_id:
+                restarts = copy.restarts + 1 if copy and copy.is_outdated else 0
+                copy = TopicCopy(
+                    self._context, topic, self._stored_progress.pop(topic.topic_id, None)
+                )
+                copy.restarts += restarts
+            copy.grow(topic.partitions)
+            copy.is_protected = topic.is_protected if topic.HasField("is_protected") else None
+            self.copying[topic.name] = copy
             self._refused.pop(topic.name, None)
-        for name, gone in before.items():
-            if self.copying.get(name) is not gone:
-                self._followed.pop(name, None)
-                for partition in gone.partitions:
+        for name, old_copy in previous.items():
+            if self.copying.get(name) is not old_copy:
+                self._last_sent.pop(name, None)
+                for partition in old_copy.partitions:
                     partition.is_held = True
         self.sealed = [topic.topic_id for topic in state.topics if topic.sealed]
         self.promoted = {row.name: row for row in state.promoted if row.name not in self.copying}
         self._watched = {
             name: self._watched.get(name)
-            or self._earlier.pop(row.topic_id, None)
+            or self._stored_progress.pop(row.topic_id, None)
             or pb.TopicProgress(name=name, topic_id=row.topic_id)
             for name, row in self.promoted.items()
         }
 
     async def refresh_copies(self) -> None:
-        """Reads the bounds of the copies that are new, or that something else has changed, such as a rebuild."""
+        """Reads the start and end offsets of the copied partitions that are new or stale.
+
+        A partition is stale if something else, such as a rebuild, has changed it in the database.
+        """
         if not self.copying:
             return
         ranges = self._context.ranges
-        changed = await ranges.changed()
-        keys = None if changed is None else set(changed)
+        changed = await ranges.changed()  # None means that any partition may have changed.
+        changed_keys = None if changed is None else set(changed)
         partitions = [copy for topic in self.copying.values() for copy in topic.partitions]
         for copy in partitions:
-            copy.is_stale |= keys is None or (copy.where.topic_id, copy.where.partition) in keys
+            copy.is_stale |= (
+                changed_keys is None or (copy.where.topic_id, copy.where.partition) in changed_keys
+            )
         # A running step may have read the bounds before the change, so its partition stays stale.
-        copies = [copy for copy in partitions if copy.is_stale and not copy.is_busy]
-        extents = await ranges.of([copy.where for copy in copies])
-        for copy in copies:
+        to_read = [copy for copy in partitions if copy.is_stale and not copy.is_busy]
+        extents = await ranges.of([copy.where for copy in to_read])
+        for copy in to_read:
             copy.adopt(extents[copy.where])
             copy.is_stale = False
 
@@ -130,10 +152,18 @@ class Topics:
         only_hurried: bool,
         with_configs: bool,
     ) -> None:
-        """Reads the source's topics and offsets, and passes on what has changed.
+        """Reads the source's topics and offsets, and brings the link's topics up to date.
 
-        `hurried` are about to be promoted. If that `is_forced`, it would not wait for a new copy,
-        so none of them is replaced.
+        It has the metadata service create, change or replace copies, gives each copy the source's
+        offsets, and watches the promoted topics.
+
+        Args:
+            hurried: The names of the topics that are about to be promoted.
+            is_forced: The promotion is forced. It would not wait for a new copy, so no `hurried`
+                topic is replaced.
+            only_hurried: Read only the `hurried` topics.
+            with_configs: Read the configs of existing copies again, and retry the topics that could
+                not be created.
         """
         at_ms = self._context.clock.now_ms()
         now_s, patterns = self._context.clock.monotonic_s(), self._context.patterns
@@ -157,14 +187,14 @@ class Topics:
             self.at_source = {name for name in found if not found[name].is_internal} - {
                 DEFAULT_NAME
             }
-            new, self._may_retry = self._new(found, retry=self._may_retry), False
+            new, self._may_retry = self._topics_to_create(found, retry=self._may_retry), False
         outdated = {
             copy.name
             for copy in copies
             if not (is_forced and copy.name in hurried)
             and self._may_recopy(copy, is_hurried=copy.name in hurried)
         }
-        is_protected = await self._protect(
+        is_protected = await self._record_protection(
             source, copies, new, anyway=bool(hurried) and with_configs
         )
         await self._follow(source, copies, new, outdated, is_protected, with_configs=with_configs)
@@ -191,10 +221,13 @@ class Topics:
                 partition.doubt_history()
 
     def progress(self) -> list[pb.TopicProgress]:
-        """Returns the topics' part of the report."""
+        """Returns a row of the link's report for each copying, promoted or refused topic.
+
+        Once the rows' texts exceed `_MAX_TEXT_CHARS`, those of the remaining rows are cut short.
+        """
         now_s = self._context.clock.monotonic_s()
         refused = (
-            pb.TopicProgress(name=name, problem=shortened(cause, 400))
+            pb.TopicProgress(name=name, problem=shortened(cause, _PROBLEM_CHARS))
             for name, failure in self._refused.items()
             if (cause := failure.lasting(now_s))
         )
@@ -203,15 +236,23 @@ class Topics:
             *self._watched.values(),
             *refused,
         ]
-        room = _MAX_TEXTS
+        chars_left = _MAX_TEXT_CHARS
         for row in rows:
-            if (room := room - len(row.problem) - len(row.blocker) - len(row.left_behind)) < 0:
-                row.problem, row.blocker = shortened(row.problem, 50), shortened(row.blocker, 50)
-                row.left_behind = shortened(row.left_behind, 50)
+            if (
+                chars_left := chars_left
+                - len(row.problem)
+                - len(row.blocker)
+                - len(row.left_behind)
+            ) < 0:
+                row.problem, row.blocker = (
+                    shortened(row.problem, _SHORT_TEXT_CHARS),
+                    shortened(row.blocker, _SHORT_TEXT_CHARS),
+                )
+                row.left_behind = shortened(row.left_behind, _SHORT_TEXT_CHARS)
         return rows
 
     def notes(self) -> list[str]:
-        """What is not copied."""
+        """Returns the report's notes on the topic configs and reserved topics that are not copied."""
         unknown = {
             key for copy in self.copying.values() if copy.configs for key in copy.configs.unknown
         }
@@ -227,18 +268,26 @@ class Topics:
             ),
         ]
 
-    def _new(self, found: Mapping[str, SourceTopic], *, retry: bool) -> list[SourceTopic]:
-        """Chooses the topics to create. One that was refused is tried again only with `retry`."""
-        unseen = self.at_source.difference(self.copying, self.promoted)
-        new = [found[name] for name in sorted(unseen) if self.is_linked(name)]
-        room = max(0, LINK_TOPICS.most - len(self.copying) - len(self.promoted))
-        names = {topic.name for topic in new[: room + 1]}
-        self._refused = {name: failure for name, failure in self._refused.items() if name in names}
-        if new[room:]:
-            self._refuse(new[room].name, LINK_TOPICS.refusal(LINK_TOPICS.most + len(new) - room))
-        return [topic for topic in new[:room] if retry or topic.name not in self._refused]
+    def _topics_to_create(
+        self, found: Mapping[str, SourceTopic], *, retry: bool
+    ) -> list[SourceTopic]:
+        """Returns the source's linked topics that have no copy yet, up to the limit of a link.
 
-    async def _protect(
+        The first topic beyond the limit is recorded as refused. A topic that was refused earlier is
+        returned only with `retry`.
+        """
+        without_copy = self.at_source.difference(self.copying, self.promoted)
+        new = [found[name] for name in sorted(without_copy) if self.is_linked(name)]
+        free_slots = max(0, LINK_TOPICS.most - len(self.copying) - len(self.promoted))
+        names = {topic.name for topic in new[: free_slots + 1]}
+        self._refused = {name: failure for name, failure in self._refused.items() if name in names}
+        if new[free_slots:]:
+            self._note_outcome(
+                new[free_slots].name, LINK_TOPICS.refusal(LINK_TOPICS.most + len(new) - free_slots)
+            )
+        return [topic for topic in new[:free_slots] if retry or topic.name not in self._refused]
+
+    async def _record_protection(
         self,
         source: Source,
         copies: Collection[TopicCopy],
@@ -246,22 +295,31 @@ class Topics:
         *,
         anyway: bool,
     ) -> dict[str, bool]:
-        """Records the protection that copies have gained, before more of their records are fetched.
+        """Finds out which topics the source protects with ACLs, and stores changes for `copies`.
 
-        Returns that of the new topics too.
+        That must happen before more of their records are fetched. A copy never loses its
+        protection, so only unprotected copies and the `new` topics are checked. `anyway` checks
+        even during the pause between two listings of the ACLs.
+
+        Returns:
+            Whether each checked topic is protected, by name.
         """
-        unsettled = [copy for copy in copies if not copy.is_protected]
-        found = await self._protection.read(
+        unprotected = [copy for copy in copies if not copy.is_protected]
+        is_protected_by_name = await self._protection.read(
             source,
-            [copy.name for copy in unsettled] + [topic.name for topic in new],
-            anyway=anyway or bool(new) or any(copy.is_protected is None for copy in unsettled),
+            [copy.name for copy in unprotected] + [topic.name for topic in new],
+            anyway=anyway or bool(new) or any(copy.is_protected is None for copy in unprotected),
         )
-        if news := [copy for copy in unsettled if is_news(copy.is_protected, found.get(copy.name))]:
-            said = {copy.name: found[copy.name] for copy in news}
-            await self._context.service.follow_topics(run=self._context.run, is_protected=said)
-            for copy in news:
-                copy.is_protected = said[copy.name]
-        return found
+        if changed := [
+            copy
+            for copy in unprotected
+            if is_news(copy.is_protected, is_protected_by_name.get(copy.name))
+        ]:
+            updates = {copy.name: is_protected_by_name[copy.name] for copy in changed}
+            await self._context.service.follow_topics(run=self._context.run, is_protected=updates)
+            for copy in changed:
+                copy.is_protected = updates[copy.name]
+        return is_protected_by_name
 
     async def _follow(
         self,
@@ -273,58 +331,74 @@ class Topics:
         *,
         with_configs: bool,
     ) -> None:
+        """Has the metadata service create the `new` topics, and update the `copies` that differ.
+
+        Args:
+            outdated: The names of the copies to replace with empty ones.
+            is_protected: By name, whether ACLs protect a topic at the source.
+            with_configs: Read the configs of all copies, and not only of those that have none yet.
+        """
         present = [(copy, copy.source) for copy in copies if copy.source is not None]
-        unread = [copy.name for copy, _ in present if with_configs or copy.configs is None]
-        configs = await source.configs([*unread, *(topic.name for topic in new)])
-        wanted = []
+        to_read = [copy.name for copy, _ in present if with_configs or copy.configs is None]
+        configs = await source.configs([*to_read, *(topic.name for topic in new)])
+        to_send = []
         for topic in new:
             if not topic.topic_id:
                 cause = "the source gives it no id; raise the source's inter.broker.protocol.version to 3.1 or later"
                 cause += f"; {OTHER_WAY}"
-                self._refuse(topic.name, InvalidRequestError(cause))
-            elif isinstance(read := configs.get(topic.name), LinkedConfigs):
-                wanted.append(self._wanted(topic, read))
+                self._note_outcome(topic.name, InvalidRequestError(cause))
+            elif isinstance(result := configs.get(topic.name), LinkedConfigs):
+                to_send.append(self._followed_topic(topic, result))
             else:
-                self._refuse(topic.name, read or UnavailableError("the source omits its configs"))
+                self._note_outcome(
+                    topic.name, result or UnavailableError("the source omits its configs")
+                )
         for copy, topic in present:
-            if isinstance(read := configs.get(copy.name), AquiferError):
-                self._refuse(copy.name, read)
-                self._followed.pop(copy.name, None)
-            elif (known := read or copy.configs) is not None and (read or not copy.following.cause):
-                copy.configs, followed = known, self._wanted(topic, known)
+            if isinstance(result := configs.get(copy.name), AquiferError):
+                self._note_outcome(copy.name, result)
+                self._last_sent.pop(copy.name, None)
+            # After a failure, a copy is sent again only if its configs were read just now.
+            elif (latest := result or copy.configs) is not None and (
+                result or not copy.following.cause
+            ):
+                copy.configs, followed = latest, self._followed_topic(topic, latest)
                 if copy.name in outdated:
                     followed.outdated_topic_id = copy.topic_id
-                if followed != self._followed.get(copy.name):
-                    wanted.append(followed)
-        await self._send_all(wanted, is_protected)
+                if followed != self._last_sent.get(copy.name):
+                    to_send.append(followed)
+        await self._send_all(to_send, is_protected)
 
     async def _send_all(
-        self, wanted: list[pb.FollowedTopic], is_protected: Mapping[str, bool]
+        self, unsent: list[pb.FollowedTopic], is_protected: Mapping[str, bool]
     ) -> None:
-        while wanted:
+        """Sends topics to the metadata service in requests of bounded size, emptying the list."""
+        while unsent:
             count = partitions = 0
-            while count < len(wanted) and partitions < _PARTITIONS_PER_REQUEST:
-                partitions += 20 + wanted[count].partitions
+            while count < len(unsent) and partitions < _PARTITIONS_PER_REQUEST:
+                partitions += _TOPIC_WEIGHT + unsent[count].partitions
                 count += 1
-            await self._send(wanted[:count], is_protected)
-            del wanted[:count]
+            await self._send(unsent[:count], is_protected)
+            del unsent[:count]
 
     async def _send(self, topics: list[pb.FollowedTopic], is_protected: Mapping[str, bool]) -> None:
-        said = {one.name: is_protected[one.name] for one in topics if one.name in is_protected}
+        """Has the metadata service create or update copies, and records each topic's outcome."""
+        protection = {
+            sent.name: is_protected[sent.name] for sent in topics if sent.name in is_protected
+        }
         response = await self._context.service.follow_topics(
-            run=self._context.run, topics=topics, is_protected=said
+            run=self._context.run, topics=topics, is_protected=protection
         )
         problems = response.problems
         for topic in topics:
             if topic.name in problems:
-                self._refuse(topic.name, InvalidRequestError(problems[topic.name]))
-                self._followed.pop(topic.name, None)
+                self._note_outcome(topic.name, InvalidRequestError(problems[topic.name]))
+                self._last_sent.pop(topic.name, None)
             else:
-                self._refuse(topic.name, None)
-                self._followed[topic.name], self.has_news = topic, True
+                self._note_outcome(topic.name, None)
+                self._last_sent[topic.name], self.has_news = topic, True
 
-    def _refuse(self, name: str, error: AquiferError | None) -> None:
-        """Records why a topic cannot follow its source, or that it can."""
+    def _note_outcome(self, name: str, error: AquiferError | None) -> None:
+        """Records why a topic's copy could not be created or updated. None records a success."""
         now_s = self._context.clock.monotonic_s()
         if (copy := self.copying.get(name)) is not None:
             copy.following.note(error, now_s)
@@ -334,11 +408,11 @@ class Topics:
             self._refused.setdefault(name, Failure()).note(error, now_s)
 
     def _may_recopy(self, copy: TopicCopy, *, is_hurried: bool) -> bool:
-        """Whether to start a topic again now.
+        """Returns whether to replace an outdated copy with an empty one now, and counts it if so.
 
-        The pauses grow, which spares a source whose tombstones always go too soon.
-
-        That deletes the copy, so the source must be able to give back every partition.
+        Replacing deletes the copy's records, so the source must be able to supply every partition
+        again. The pauses between replacements grow, which spares a source that always removes its
+        tombstones too soon. A topic that is about to be promoted (`is_hurried`) skips the pause.
         """
         if not (copy.is_outdated and copy.is_replaceable):
             return False
@@ -351,10 +425,14 @@ class Topics:
         return True
 
     async def _watch_unlisted(self, source: Source, names: Sequence[str], at_ms: int) -> None:
+        """Updates the report's rows of promoted topics that the source has not described.
+
+        Such a topic was either deleted at the source, or is hidden from the link's user.
+        """
         codes = await source.topic_errors(names)
         for name in names:
             row = self._watched[name]
-            # It gets no further record, but those that it had stay missing.
+            # A deleted topic gets no further record, but the row keeps its count of missing ones.
             if codes.get(name) == "unknown_topic_or_partition":
                 row.seen_ms, row.problem = at_ms, ""
             else:
@@ -365,28 +443,34 @@ class Topics:
     async def _watch(
         self, source: Source, topic: SourceTopic, logs: Sequence[SourceLog], at_ms: int
     ) -> None:
-        """Compares a promoted topic's source with what was copied. A producer can also create the topic there again."""
+        """Updates a promoted topic's row in the report with the records that only the source has.
+
+        The row stays as it is unless `logs` has every partition. If a producer has created the
+        topic at the source again, it has another id, and all its records count as left behind.
+        """
         if len(logs) < len(topic.partitions):
             return
         promoted, progress = self.promoted[topic.name], pb.TopicProgress(name=topic.name)
-        is_same = topic.topic_id == promoted.source_topic_id
+        is_same_topic = topic.topic_id == promoted.source_topic_id
         progress.topic_id, progress.seen_ms = promoted.topic_id, at_ms
         progress.copied_offsets = promoted.copied_offsets
         progress.source_offsets = sum(log.end for log in logs)
-        if is_same and not promoted.end_offsets:
+        if is_same_topic and not promoted.end_offsets:
+            # The promotion has recorded only the sum of the end offsets.
             progress.lag = max(0, progress.source_offsets - promoted.copied_offsets)
         else:
-            before = self._watched[topic.name]
-            known = (before.shared_ends or promoted.end_offsets) if is_same else ()
-            if (ends := await _shared_ends(source, known, logs, before.seen_ms)) is None:
+            previous = self._watched[topic.name]
+            known_ends = (previous.shared_ends or promoted.end_offsets) if is_same_topic else ()
+            if (ends := await _shared_ends(source, known_ends, logs, previous.seen_ms)) is None:
                 return
-            if is_same and ends != list(promoted.end_offsets):
+            if is_same_topic and ends != list(promoted.end_offsets):
                 progress.shared_ends.extend(ends)
             offsets = [range(log.start, log.end) for log in logs]
             progress.lag, progress.left_behind = left_behind(topic.name, ends, offsets)
         self._watched[topic.name] = progress
 
-    def _wanted(self, topic: SourceTopic, configs: LinkedConfigs) -> pb.FollowedTopic:
+    def _followed_topic(self, topic: SourceTopic, configs: LinkedConfigs) -> pb.FollowedTopic:
+        """Describes a source topic for the metadata service, with a leader epoch above the source's."""
         epoch = max(0, *(partition.leader_epoch for partition in topic.partitions))
         return pb.FollowedTopic(
             name=topic.name,
@@ -401,18 +485,21 @@ class Topics:
 async def _shared_ends(
     source: Source, ends: Sequence[int], logs: Sequence[SourceLog], seen_ms: int
 ) -> list[int] | None:
-    """Lowers the copied ends of the partitions that have lost their tails since the look at
-    `seen_ms`; None if the source refuses.
+    """Returns, for each partition, the offset up to which the source still has the copied records.
 
-    A forgotten producer's records take the lost offsets, so the ends alone would not show them.
-    Some may be there already.
+    `ends` are those offsets as of the look at `seen_ms`. An offset is lowered if the source's log
+    has since been truncated below it. A producer that was not stopped reuses the lost offsets, so
+    comparing log ends alone would not show its records. Some may be there already, so the new
+    offset is that of the first record since `seen_ms`, or else the log's end.
+
+    Returns None if the source refuses to list an offset.
     """
     fallen = [log for log, end in zip(logs, ends, strict=False) if log.end < end]
     lowered = list(ends)
     asked = [log.partition for log in fallen if seen_ms]
-    firsts = await source.offsets_since(asked, seen_ms) if asked else {}
+    first_new_offsets = await source.offsets_since(asked, seen_ms) if asked else {}
     for log in fallen:
-        if isinstance(first := firsts.get(log.partition, -1), AquiferError):
+        if isinstance(first_new := first_new_offsets.get(log.partition, -1), AquiferError):
             return None
-        lowered[log.partition.number] = log.end if first < 0 else min(first, log.end)
+        lowered[log.partition.number] = log.end if first_new < 0 else min(first_new, log.end)
     return lowered
