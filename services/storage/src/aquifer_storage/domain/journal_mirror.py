@@ -1,6 +1,8 @@
 """The mirror: the batch coordinator's journal in the store.
 
-An object holds rounds, each the entries of one database commit.
+An object holds rounds, each the entries of one database commit. With a key ring, each object is
+encrypted with its own *data key*. The object's *envelope* holds that data key, wrapped (encrypted)
+with a key of the ring.
 """
 
 import re
@@ -68,9 +70,10 @@ class JournalMirrors:
         self._require_store = require_store
 
     async def put(self, cluster_id: str, name: MirrorObject, rounds: bytes) -> None:
-        """Writes an object unless it exists."""
+        """Writes a mirror object unless it exists, encrypted if there is a key ring."""
         await self._require_identity()
         key, stored = self._key(cluster_id, name), StoredRounds(rounds)
+        # Plain rounds with this prefix would be read back as an encrypted object.
         if rounds.startswith(MAGIC):
             raise InvalidRequestError(f"the data for {key} are not rounds of a journal")
         if self._ring is not None:
@@ -80,11 +83,11 @@ class JournalMirrors:
         await self._objects.create(key, stored.encode())
 
     async def get(self, cluster_id: str, name: MirrorObject) -> bytes:
-        """An object's rounds.
+        """Reads a mirror object and returns its rounds, decrypted if necessary.
 
         Raises:
-            CorruptDataError: It is damaged, or was encrypted under another name.
-            PreconditionError: Its key is missing (ENCRYPTION_KEY_UNAVAILABLE).
+            CorruptDataError: The object is damaged, or was encrypted under another name.
+            PreconditionError: Its encryption key is missing (ENCRYPTION_KEY_UNAVAILABLE).
         """
         key = self._key(cluster_id, name)
         stored = StoredRounds.decode(key, await self._objects.get(key))
@@ -122,38 +125,45 @@ class JournalMirrors:
         return {by_key[key]: error for key, error in failed.items()}
 
     async def key_references(self) -> AsyncGenerator[KeyReference]:
-        """Yields the keys that all clusters' mirrors need.
+        """Yields, for each encrypted mirror object of any cluster, the ring key that it needs.
 
-        A corrupt object is an error, because an intact copy of it may need any key.
+        A corrupt object is an error, because an intact copy of that object may need any key.
         """
         async for key, data in self._scan():
             if (wrapped := StoredRounds.decode(key, data).key) is not None:
                 yield KeyReference(key_id=wrapped.key_id, kind="journal", object_key=key)
 
     async def rewrap(self, key_id: str) -> int:
-        """Rewrites the envelopes that name a key with the active key; returns their number.
+        """Rewraps with the ring's active key every data key that is wrapped with `key_id`.
+
+        Returns the number of objects that were rewritten.
 
         Raises:
-            CorruptDataError: An object is damaged. The others are rewrapped.
+            CorruptDataError: An object is damaged. The other objects are still rewrapped.
         """
         await self._require_identity()
         count, damage = 0, None
-        async for key, data in self._scan():
+        async for object_key, data in self._scan():
             try:
-                stored = StoredRounds.decode(key, data)
+                stored = StoredRounds.decode(object_key, data)
             except CorruptDataError as error:
                 damage = error
                 continue
             if stored.key is not None and stored.key.key_id == key_id:
                 ring = self._ring_for(stored.key)
-                new = StoredRounds(stored.body, await ring.wrap(await ring.unwrap(stored.key)))
+                rewrapped = StoredRounds(
+                    stored.body, await ring.wrap(await ring.unwrap(stored.key))
+                )
                 # Conditional, so that an object that was deleted meanwhile does not return.
-                count += bool(await self._scanning.replace(key, new.encode(), found=data))
+                count += bool(
+                    await self._scanning.replace(object_key, rewrapped.encode(), found=data)
+                )
         if damage is not None:
             raise damage
         return count
 
     async def _scan(self) -> AsyncIterator[tuple[str, bytes]]:
+        """Yields the key and content of all clusters' mirror objects, except those deleted meanwhile."""
         prefix = self._key_prefix + _FOLDER
         async for info in self._scanning.list_objects(prefix):
             if _cluster_of(info.key, prefix):

@@ -10,7 +10,11 @@ from aquifer_storage.domain.ports import ObjectInfo, ObjectStore, ObjectUpload, 
 
 
 class LimitedObjectStore:
-    """Applies limits to another store; implements `domain.ports.ObjectStore`. Deletions always use the delete limit."""
+    """Applies the limits of one kind of work to a store; implements `domain.ports.ObjectStore`.
+
+    Each request holds a permit of the concurrency limit (`request`), and is charged its bytes
+    against the rate limit (`pay`). Deletions always use the limits of `Work.DELETE`.
+    """
 
     def __init__(self, objects: ObjectStore, limits: WorkLimits, work: Work) -> None:
         self._objects = objects
@@ -52,8 +56,10 @@ class LimitedObjectStore:
     async def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
     ) -> AsyncGenerator[bytes]:
-        """Read adjacent ranges under one permit; releasing it in between could deadlock with
-        requests that wait for the connection.
+        """Yields adjacent ranges of an object, holding one permit for all of them.
+
+        Releasing the permit between ranges could deadlock with requests that wait for this read's
+        connection.
         """
         async with (
             self._gate.request(),

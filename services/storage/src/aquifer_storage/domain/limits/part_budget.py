@@ -53,10 +53,12 @@ class PartBuffer:
 
 
 class PartBudget:
-    """Allocates buffers within a byte budget, in FIFO order.
+    """Allocates buffers for upload parts within a byte budget, in FIFO order.
 
-    Released buffers are reused, and kept for a few seconds when idle, because fresh memory is slow without huge
-    pages. Spare buffers count towards the budget.
+    A released buffer becomes a *spare*. Spares are reused, and kept for a few seconds when the
+    budget is idle, because fresh memory is slow without huge pages. They count towards the budget.
+
+    Memory other than buffers can be charged too: `hold` waits for room, and `try_reserve` does not.
     """
 
     def __init__(
@@ -74,7 +76,7 @@ class PartBudget:
         self._total = WeightedSemaphore(capacity_bytes)
         self._held = WeightedSemaphore(holdable_bytes)
         self._spare: list[_Memory] = []
-        self._spare_ends: asyncio.TimerHandle | None = None
+        self._spare_timer: asyncio.TimerHandle | None = None
 
     @property
     def used_bytes(self) -> int:
@@ -82,10 +84,10 @@ class PartBudget:
         return self._total.used
 
     async def acquire(self, size_bytes: int) -> PartBuffer:
-        """Wait for budget and return an empty buffer.
+        """Waits for room in the budget and returns an empty buffer.
 
         Raises:
-            InvalidConfigurationError: the budget is smaller than that.
+            InvalidConfigurationError: The whole budget is smaller than `size_bytes`.
         """
         if size_bytes > self._capacity_bytes:
             raise InvalidConfigurationError(
@@ -102,7 +104,7 @@ class PartBudget:
         """Release a buffer, which must not be used afterwards."""
         self._total.release(buffer.size_bytes)
         self._spare.append(buffer.take_memory())
-        self._note_idle()
+        self._drop_spare_later_if_idle()
 
     @property
     def spare_bytes(self) -> int:
@@ -111,28 +113,30 @@ class PartBudget:
 
     @asynccontextmanager
     async def hold(self, size_bytes: int) -> AsyncIterator[None]:
-        """Hold budget for memory other than buffers; buffer requests take priority.
+        """Charges the budget, during the block, for memory other than buffers.
 
-        The total is capped at `holdable_bytes`, for the reason given in `try_reserve`. A larger request is
-        charged that amount and runs alone.
+        Requests for buffers are served first. All holds together get at most `holdable_bytes`,
+        because a holder may wait for a buffer, which must fit into the rest of the budget. A larger
+        request is charged `holdable_bytes` and runs alone.
         """
         weight = min(size_bytes, self._holdable_bytes)
         try:
             async with self._held.hold(weight), self._total.hold(weight, LOW_PRIORITY):
-                self._fit_spare()
+                self._trim_spare_to_budget()
                 yield
         finally:
-            self._note_idle()
+            self._drop_spare_later_if_idle()
 
     def try_reserve(self, size_bytes: int) -> bool:
-        """Reserve budget for memory other than buffers, if that needs no waiting.
+        """Reserves budget for memory other than buffers without waiting, and returns whether it could.
 
-        The total is capped at `reservable_bytes`: a holder may wait for a buffer, so the remainder must fit one.
+        All reservations together get at most `reservable_bytes`, because the caller may then wait
+        for a buffer, which must fit into the rest of the budget.
         """
         if size_bytes > self._reservable_bytes or not self._total.try_acquire(size_bytes):
             return False
         self._reservable_bytes -= size_bytes
-        self._fit_spare()
+        self._trim_spare_to_budget()
         return True
 
     def give_back(self, size_bytes: int) -> None:
@@ -140,34 +144,36 @@ class PartBudget:
         self._reservable_bytes += size_bytes
         self._total.release(size_bytes)
 
-    def _note_idle(self) -> None:
-        if not self.used_bytes and self._spare_ends is None:
+    def _drop_spare_later_if_idle(self) -> None:
+        if not self.used_bytes and self._spare_timer is None:
             loop = asyncio.get_running_loop()
-            self._spare_ends = loop.call_later(self._spare_s, self._drop_spare)
+            self._spare_timer = loop.call_later(self._spare_s, self._drop_spare)
 
     def _memory(self, size_bytes: int) -> _Memory:
+        """Returns a spare of exactly this size, or drops all spares and allocates new memory."""
         for number, spare in enumerate(self._spare):
             if len(spare) == size_bytes:
                 del self._spare[number]
-                self._fit_spare()
+                self._trim_spare_to_budget()
                 return spare
         self._spare.clear()  # spare buffers of other sizes
         return _allocate(size_bytes)
 
-    def _fit_spare(self) -> None:
+    def _trim_spare_to_budget(self) -> None:
         while self._spare and self.used_bytes + self.spare_bytes > self._capacity_bytes:
             del self._spare[0]
 
     def _drop_spare(self) -> None:
-        self._spare_ends = None
+        self._spare_timer = None
         if not self.used_bytes:
             self._spare.clear()
 
 
 def _allocate(size_bytes: int) -> _Memory:
-    """Map a large buffer: a bytearray would be zeroed at once, which stalls the loop for 1 ms per MiB.
+    """Allocates a buffer's memory: a bytearray if it is small, and otherwise an anonymous mapping.
 
-    Huge pages save two thirds of the time to fill it.
+    A large bytearray would be zeroed at once, which stalls the event loop for 1 ms per MiB. Huge
+    pages save two thirds of the time to fill the mapping.
     """
     if size_bytes < _HUGE_PAGE_BYTES:
         return bytearray(size_bytes)
@@ -175,6 +181,6 @@ def _allocate(size_bytes: int) -> _Memory:
         memory = mmap.mmap(-1, size_bytes, mmap.MAP_PRIVATE)
     except OSError as error:
         raise MemoryError(f"a buffer of {size_bytes} bytes: {error}") from error
-    with suppress(AttributeError, OSError):  # only Linux has them, and not every kernel
+    with suppress(AttributeError, OSError):  # Only some Linux kernels have huge pages.
         memory.madvise(mmap.MADV_HUGEPAGE)
     return memory

@@ -40,9 +40,12 @@ class BulkDeleter:
         max_requests: int,
         patience_s: float = _PATIENCE_S,
     ) -> None:
-        """`max_requests` is shared by all callers.
+        """Creates a deleter.
 
-        A request and its retries may hold up the other results for `patience_s`.
+        Args:
+            max_requests: The most requests in progress, for all callers together.
+            patience_s: How long a single request and its retries may delay the other results before
+                the request is given up.
         """
         self._objects = objects
         self._bulk = objects if isinstance(objects, BulkStore) else None
@@ -53,10 +56,12 @@ class BulkDeleter:
         self._requests = TaskOwner()
 
     async def delete(self, keys: Sequence[str]) -> dict[str, AquiferError]:
-        """Returns why each object that may still exist was not deleted. Missing objects count as deleted.
+        """Deletes objects, and returns the error of each key whose object may still exist.
+
+        Missing objects count as deleted.
 
         Raises:
-            PreconditionError: the service may not change the store at all.
+            PreconditionError: The service may not change the store at all.
         """
         gone: set[str] = set()
         if len(keys) > 1:
@@ -64,7 +69,7 @@ class BulkDeleter:
             groups = (self.delete_in_bulk(keys[at : at + size]) for at in range(0, len(keys), size))
             gone.update(*await asyncio.gather(*groups))
         left = [key for key in keys if key not in gone]
-        results = await asyncio.gather(*map(self._singly, left))
+        results = await asyncio.gather(*map(self._delete_one, left))
         failed = {key: error for key, error in zip(left, results, strict=True) if error}
         for error in failed.values():
             if isinstance(error, PreconditionError):
@@ -76,8 +81,10 @@ class BulkDeleter:
         await self._requests.cancel()
 
     async def delete_in_bulk(self, keys: Sequence[str]) -> Collection[str]:
-        """Makes one attempt for up to `bulk_keys` objects, and returns those that are gone; none if
-        the store has no bulk request.
+        """Makes one bulk request for up to `bulk_keys` objects, and returns the keys that are gone.
+
+        The result is empty if the request fails or the store has no bulk request. After an
+        `InternalError`, the store is treated as having none.
         """
         if (bulk := self._bulk) is None:
             return ()
@@ -91,7 +98,7 @@ class BulkDeleter:
                 self._bulk = None
             return ()
 
-    async def _singly(self, key: str) -> AquiferError | None:
+    async def _delete_one(self, key: str) -> AquiferError | None:
         try:
             await self._request(partial(self._objects.delete, [key]), self._patience_s)
         except AquiferError as error:
@@ -101,7 +108,14 @@ class BulkDeleter:
     async def _request[T](
         self, send: Callable[[], Coroutine[None, None, T]], patience_s: float
     ) -> T:
-        """Makes one request. A cancelled request keeps its slot until its thread ends, but is not waited for."""
+        """Calls `send` within the concurrency limits, and returns its result.
+
+        After `patience_s` the request is cancelled, and is not waited for. It keeps its slot until
+        its thread ends.
+
+        Raises:
+            RemoteStorageUnavailableError: The request took longer than `patience_s`.
+        """
         async with self._gate.request():
             await self._slots.acquire()
             task = self._requests.start(send())

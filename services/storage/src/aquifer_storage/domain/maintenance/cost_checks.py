@@ -1,5 +1,7 @@
-"""Checks for bucket settings that multiply the cost of WAL files, which live for minutes, and for
-the time that one takes.
+"""Checks for surcharges, and for the time that the write of a WAL file takes.
+
+A surcharge is a bucket setting, such as versioning, that multiplies the cost of WAL files, which
+live for minutes.
 """
 
 from contextlib import suppress
@@ -22,44 +24,61 @@ _NEAR_MS: Final = 25
 
 
 async def _write_latency(context: CheckContext) -> str:
-    """Times small writes, and suggests uploads without a wait where they are probably free."""
-    taken_ms = []
+    """Times small writes, and returns a message with the median.
+
+    If the store is fast and self-hosted, its requests are probably free. The message then suggests
+    settings with which brokers upload without waiting.
+    """
+    durations_ms = []
     for number in range(_TIMED_PUTS):
         began_s = context.clock.monotonic_s()
         await context.objects.put(context.key(str(number)), bytes(1000))
-        taken_ms.append(1000 * (context.clock.monotonic_s() - began_s))
-    found = f"a small PUT takes {(usual_ms := median(taken_ms)):.1f} ms"
-    if not context.is_self_hosted or usual_ms > _NEAR_MS:
-        return found
+        durations_ms.append(1000 * (context.clock.monotonic_s() - began_s))
+    message = f"a small PUT takes {(median_ms := median(durations_ms)):.1f} ms"
+    if not context.is_self_hosted or median_ms > _NEAR_MS:
+        return message
     return (
-        f"{found}; this store is near and seems to be your own. If its requests are free, set"
+        f"{message}; this store is near and seems to be your own. If its requests are free, set"
         " diskless.wal.puts.per.second=1000 on the brokers, or s3.freeRequests=true in the chart,"
         " so that diskless writes do not wait up to 250 ms for an upload"
     )
 
 
 async def _surcharges(context: CheckContext) -> Surcharges:
+    """Returns the bucket's surcharges, which are read once per run and cached in the context.
+
+    The store's adapter detects them from one object that exists and one that was just deleted.
+    """
     if not context.surcharges:
         kept, deleted = context.key("kept"), context.key("deleted")
         await context.objects.put(deleted, b"1")
         await context.objects.put(kept, b"1")
-        with suppress(AquiferError):  # a lock is among the settings, and `deletion` reports it too
+        # An object lock may refuse this. That lock is reported as a surcharge, and also by the
+        # check `deletion`.
+        with suppress(AquiferError):
             await context.objects.delete([deleted])
         context.surcharges.append(await context.tested.surcharges(kept, deleted))
     return context.surcharges[0]
 
 
 async def _is_off(surcharge: Surcharge, name: str, context: CheckContext) -> str:
+    """Checks that a surcharge is off, and returns a message that calls the setting `name`.
+
+    Raises:
+        CheckFailedError: The setting is on, or the store returned an error.
+        UnverifiedError: The setting cannot be read.
+    """
     try:
         settings = await _surcharges(context)
     except AquiferError as error:
         raise CheckFailedError(f"not verified: {error}") from error
-    found = settings.get(surcharge, "")
-    if surcharge is Surcharge.REPLICATION and not found:
-        found = settings.get(Surcharge.REDUNDANCY, found)
-    if found:
-        raise CheckFailedError(found)
-    if found is None:
+    # A text if the setting is on, "" if it is off, and None if it is unknown.
+    description = settings.get(surcharge, "")
+    if surcharge is Surcharge.REPLICATION and not description:
+        description = settings.get(Surcharge.REDUNDANCY, description)
+    if description:
+        raise CheckFailedError(description)
+    if description is None:
         raise UnverifiedError(
             f"the back end or its credentials cannot read the setting; make sure that there is no {name}"
         )

@@ -38,9 +38,12 @@ class DeletingStore(LimitedObjectStore):
         *,
         max_requests: int,
     ) -> None:
-        share = WorkLimits()
-        share.apply({Work.DELETE: WorkLimit(concurrency=max_requests)})
-        super().__init__(LimitedObjectStore(objects, limits, Work.DELETE), share, Work.DELETE)
+        # This cap of `max_requests` applies on top of the operator's `limits`.
+        deletion_limits = WorkLimits()
+        deletion_limits.apply({Work.DELETE: WorkLimit(concurrency=max_requests)})
+        super().__init__(
+            LimitedObjectStore(objects, limits, Work.DELETE), deletion_limits, Work.DELETE
+        )
         self._deleter = deleter
         self._batches = RequestBatcher(
             self._send,
@@ -53,18 +56,18 @@ class DeletingStore(LimitedObjectStore):
         self._busy_until_s = -math.inf
 
     def gather_s(self) -> float:
-        """Returns how long a step of a deletion should wait for others to share its request; 0
-        unless many deletions are running.
+        """Returns how long a deletion should wait for others with which to share a request.
 
-        Without the wait most requests would be for one or two segments, and their CPU time would
-        limit the rate.
+        The wait is 0 unless many deletions are running. Without it, most requests would be for one
+        or two segments, and their CPU time would limit the rate.
         """
         return _GATHER_S if self._clock.monotonic_s() < self._busy_until_s else 0
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """Deletes objects in order.
+        """Deletes objects one after the other, each in a request shared with other callers.
 
-        One that a bulk request has left gets a request of its own, and fails only its caller.
+        An object that the shared request did not delete gets a request of its own, whose error
+        reaches only this caller.
         """
         self._callers += 1
         if self._callers >= _BUSY_CALLERS:
@@ -77,7 +80,7 @@ class DeletingStore(LimitedObjectStore):
             self._callers -= 1
 
     async def _send(self, keys: Sequence[str]) -> list[bool]:
-        """Returns whether each object is gone."""
+        """Deletes the gathered keys with one request, and returns whether each object is gone."""
         distinct = list(dict.fromkeys(keys))
         if len(distinct) == 1:
             await self._objects.delete(distinct)

@@ -21,7 +21,7 @@ type KeySource = Callable[[], AsyncGenerator[KeyReference]]
 
 
 async def segment_references(manifests: ManifestStore) -> AsyncGenerator[KeyReference]:
-    """The references of all segments in the store."""
+    """Yields, for each encrypted segment in the store, the key that wraps its data key."""
     async with aclosing(manifests.list("")) as listing:
         async for stored in listing:
             if (envelope := stored.manifest.encryption) is not None:

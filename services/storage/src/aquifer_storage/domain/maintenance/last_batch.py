@@ -25,7 +25,10 @@ class LastBatch(NamedTuple):
 
 
 async def find_last_batch(objects: ObjectStore, key: str, size_bytes: int) -> LastBatch | None:
-    """Reads a `.log` object. Returns None if it is encrypted or damaged, or has a compressed chunk of over 8 MiB."""
+    """Scans a `.log` object, and returns the last offset and leader epoch of its last batch.
+
+    Returns None if the object is encrypted or damaged, or has a compressed chunk of over 8 MiB.
+    """
     position, last = 0, None
     while position < size_bytes:
         window = await objects.get(key, position, _WINDOW_BYTES)
@@ -37,7 +40,11 @@ async def find_last_batch(objects: ObjectStore, key: str, size_bytes: int) -> La
 
 
 def _scan(data: memoryview) -> tuple[int, LastBatch | None]:
-    """Passes over batches and compressed chunks while it understands them. A plain batch may end beyond the data."""
+    """Skips over plain batches and compressed chunks until the data ends or cannot be parsed.
+
+    Returns the number of bytes skipped, and the last batch if there was any. Only the header of a
+    plain batch is needed, so the number can exceed `len(data)`.
+    """
     position, last = 0, None
     while position < len(data):
         if frame := first_frame(data[position:]):

@@ -1,7 +1,8 @@
-"""Deletes the objects that metadata does not list, of a partition that is erased or compacted.
+"""Deletes an erased or compacted partition's objects that metadata does not list.
 
-A lost region leaves data without a manifest, and an interrupted restore leaves segments that it had not recorded yet.
-A topic's id proves nothing, because an operator can create a topic with the id of another cluster's.
+A lost region leaves data without a manifest, and an interrupted restore leaves segments that it had
+not recorded yet. The topic id in a key does not prove which cluster owns an object, because an
+operator can create a topic with the id of another cluster's topic.
 """
 
 from collections.abc import AsyncIterator
@@ -28,7 +29,11 @@ _AT_ONCE: Final = 16
 
 
 class Remains:
-    """Finds a partition's segments by listing its folder."""
+    """Finds a partition's unlisted segments by listing its folder in the store, and deletes them.
+
+    `ask` asks the metadata service for a segment's *disposal*, which has this cluster's id and
+    tells whether the segment's topic is deleted for good.
+    """
 
     def __init__(
         self,
@@ -49,14 +54,14 @@ class Remains:
         self._clusters = StoredClusters(objects, keys.prefix)
 
     async def delete(self, partition: TopicIdPartition) -> None:
-        """Deletes this cluster's segments that are not in the trash, if metadata confirms that the
-        topic is deleted for good.
+        """Deletes this cluster's segments of a partition, except those in the trash.
 
-        The partitions of a topic that has disabled tiering are deleted too, and may have new
-        segments by now.
+        It does nothing unless metadata confirms that the topic is deleted for good. That check is
+        needed because the partitions of a topic that has disabled tiering are deleted too, and may
+        have new segments by now.
         """
         await self._storage.require_identity()
-        # That deletion spares the objects of other programs, and data that a restored topic uses.
+        # `delete_segment` spares the objects of other programs, and data that a restored topic uses.
         deletions = in_order(self._unwanted(partition), self._storage.delete_segment, _AT_ONCE)
         async with aclosing(deletions) as results:
             async for _ in results:
@@ -72,44 +77,50 @@ class Remains:
     async def _unwanted(
         self, partition: TopicIdPartition
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """Data without a manifest names no owner.
+        """Yields this cluster's segments of a partition, if the topic is deleted for good.
 
-        It counts as ours only if nothing in the store points to anyone else.
+        Data without a manifest names no owner. It is yielded last, and only if the store holds no
+        other cluster and every manifest in the folder is readable and ours.
         """
-        disposal, has_others = None, False
-        nameless: list[RemoteLogSegmentMetadata] = []
-        async for found in self._outside_trash(partition):
-            segment = _stand_in(self._keys, found)
+        disposal, may_have_other_owners = None, False
+        without_manifest: list[RemoteLogSegmentMetadata] = []
+        async for segment_keys in self._outside_trash(partition):
+            segment = _stand_in_metadata(self._keys, segment_keys)
             disposal = disposal or await self._ask(segment.segment_id)
             if not disposal.is_topic_erased:
                 return
             try:
-                manifest = decode_manifest(await self._objects.get(found.manifest), found.manifest)
+                manifest = decode_manifest(
+                    await self._objects.get(segment_keys.manifest), segment_keys.manifest
+                )
             except RemoteResourceNotFoundError:
                 manifest = None
             except CorruptSegmentError, PreconditionError:
-                has_others = True
+                may_have_other_owners = True
                 continue
             if manifest is None:
-                nameless.append(segment)
+                without_manifest.append(segment)
             elif _is_of(manifest, disposal.cluster_id):
                 yield segment
             else:
-                has_others = True
+                may_have_other_owners = True
         if (
             disposal
-            and nameless
-            and not has_others
+            and without_manifest
+            and not may_have_other_owners
             and await self._clusters.ids() <= {disposal.cluster_id}
         ):
-            for segment in nameless:
+            for segment in without_manifest:
                 yield segment
 
     async def _outside_trash(self, partition: TopicIdPartition) -> AsyncIterator[SegmentKeys]:
+        """Yields the keys of each segment in the partition's folder that is not in the trash."""
         folder, previous = self._keys.folder_of(partition), None
         in_trash = TrashCursor(TrashEntries(self._objects, self._keys), folder)
         async for listed in self._objects.list_objects(self._keys.prefix + folder):
+            # A segment's objects share a base key and are adjacent in the listing.
             if (base := self._keys.base_of(listed.key)) and base != previous:
+                # Without its pin, data that a restored segment uses would not count as trash.
                 await self._purge.repair_pins()
                 previous, found = base, keys_of_base(base)
                 if not await in_trash.has(found):
@@ -117,9 +128,10 @@ class Remains:
 
 
 def _is_of(manifest: Manifest, cluster_id: str) -> bool:
-    """Whether a cluster's broker nodes or one of its restores have written a segment.
+    """Returns whether a cluster's broker nodes, or one of its restores, wrote a segment.
 
-    Apache Kafka may list its own elsewhere.
+    A segment that Apache Kafka wrote (`external`, and without the `origin` of a restored segment)
+    does not count, because Apache Kafka may list its segments elsewhere.
     """
     owner = manifest.owner
     return (
@@ -129,8 +141,12 @@ def _is_of(manifest: Manifest, cluster_id: str) -> bool:
     )
 
 
-def _stand_in(keys: ObjectKeys, found: SegmentKeys) -> RemoteLogSegmentMetadata:
-    """Returns metadata that leads to a segment's keys. Its manifest may be missing, so nothing else is known."""
+def _stand_in_metadata(keys: ObjectKeys, found: SegmentKeys) -> RemoteLogSegmentMetadata:
+    """Returns segment metadata from which the keys in `found` can be derived again.
+
+    Only the segment id and the start offset are real. The manifest may be missing, so the other
+    fields are dummies.
+    """
     start = keys.start_offset_of(found)
     return RemoteLogSegmentMetadata(
         segment_id=keys.segment_id_of(found),

@@ -1,8 +1,11 @@
-"""Rewraps data keys with the active key without rewriting data.
+"""Rewraps segments' data keys with the key ring's active key, without rewriting their data.
 
-The manifest is the only object that is ever overwritten, and only conditionally: after a concurrent deletion
-it would be left without its log. Both versions wrap the same data key, so a cached older one stays valid
-while its key is in the ring. Retire a key only when no manifest names it.
+An encrypted segment has its own data key. The *envelope* in its manifest holds that key, wrapped
+(encrypted) with a key of the ring.
+
+The manifest is the only object that is ever overwritten, and only conditionally: after a concurrent
+deletion it would be left without its log. Both versions wrap the same data key, so a cached older
+manifest stays valid while its key is in the ring. Retire a key only when no manifest names it.
 """
 
 from dataclasses import dataclass
@@ -41,8 +44,9 @@ class Rewrapped:
 async def with_active_key(
     data: bytes, manifest: Manifest, transforms: SegmentTransforms
 ) -> tuple[bytes, str]:
-    """Return the encoded manifest of an encrypted segment with its data key wrapped anew, and the
-    id of the active key.
+    """Rewraps the data key in an encrypted segment's manifest with the active key.
+
+    `data` is the encoded form of `manifest`. Returns the new encoded form, and the active key's id.
     """
     envelope, segment_id = manifest.encryption, manifest.data_metadata.segment_id.id
     assert envelope is not None
@@ -110,11 +114,15 @@ class Rewrapper:
     async def _withdraw_if_deleted(
         self, metadata: RemoteLogSegmentMetadata, keys: SegmentKeys
     ) -> None:
-        """Delete the manifest again when another process deleted the segment meanwhile, in a store
-        without conditional writes.
+        """Deletes the manifest that was just written, if the segment's log is gone.
 
-        A deletion removes the manifest, indexes, log, and then the manifest again. So either it
-        removes this manifest too, or the log is already deleted.
+        In a store without conditional writes, the write can bring back the manifest of a segment
+        that another process is deleting. A deletion removes the manifest, the indexes, the log, and
+        then the manifest again. So either that deletion removes the new manifest too, or the log is
+        already gone here.
+
+        Raises:
+            RemoteResourceNotFoundError: The segment was deleted.
         """
         if await self._objects.size_bytes(keys.log) is None:
             await self._objects.delete([keys.manifest])

@@ -1,4 +1,8 @@
-"""Reads a stored segment back and checks every checksum."""
+"""Reads a stored segment back and checks every checksum.
+
+A segment's *bundle* is its indexes and its chunk table, concatenated. The bundle is either inside
+the manifest or an object of its own. A *transform* undoes the segment's compression and encryption.
+"""
 
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
@@ -52,7 +56,10 @@ class SegmentVerifier:
         self._threads = threads
 
     async def verify(self, metadata: RemoteLogSegmentMetadata) -> AsyncIterator[VerifyProgress]:
-        """Yield progress and findings; see `RemoteStorageManager.verify_segment`."""
+        """Checks the manifest, the bundle and the log, and yields the progress with any findings.
+
+        The last item has `done` set. The log is skipped if its chunk table cannot be read.
+        """
         keys = self._keys.of(metadata)
         try:
             stored = await self._manifests.read(keys)
@@ -72,6 +79,7 @@ class SegmentVerifier:
         findings = list(_manifest_findings(metadata, manifest))
         bundle, bundle_findings = await self._read_bundle(stored, transform)
         findings += bundle_findings
+        # A bundle inside the manifest is already part of the manifest's size.
         verified = stored.size_bytes + (0 if manifest.bundle is not None else len(bundle))
         yield VerifyProgress(verified_bytes=verified, total_bytes=total, findings=tuple(findings))
         if (segment := _readable(manifest, bundle, transform)) is not None:
@@ -84,7 +92,7 @@ class SegmentVerifier:
     async def _read_bundle(
         self, stored: StoredManifest, transform: SegmentTransform
     ) -> tuple[bytes, list[VerifyFinding]]:
-        """Read the index bundle and check every part of it."""
+        """Reads the bundle and checks each of its parts. Returns its bytes and the findings."""
         manifest = stored.manifest
         bundle = manifest.bundle
         if bundle is None and not manifest.bundle_bytes:
@@ -114,41 +122,47 @@ class SegmentVerifier:
     async def _verify_log(
         self, segment: ReadableSegment, manifest: Manifest
     ) -> AsyncGenerator[tuple[int, tuple[VerifyFinding, ...]]]:
-        """Read the log in requests of several chunks; yield bytes read and findings."""
+        """Checks the log's size, each of its chunks, and then its SHA-256.
+
+        It reads several chunks per request, and yields the number of bytes read and the findings.
+        """
         key = self._keys.of(segment.metadata).log
         found_bytes = await self._objects.size_bytes(key)
         if found_bytes is None:
             yield 0, (_finding(LOG_PART, f"{key} is not in the store"),)
             return
         if found_bytes != manifest.log.stored_bytes:
-            what = f"{found_bytes} bytes, the manifest says {manifest.log.stored_bytes}"
-            yield 0, (_finding(LOG_PART, what),)
+            message = f"{found_bytes} bytes, the manifest says {manifest.log.stored_bytes}"
+            yield 0, (_finding(LOG_PART, message),)
         digest = hashlib.sha256()
-        is_whole = True
-        for numbers in self._groups(segment):
+        all_chunks_intact = True
+        for chunk_numbers in self._groups(segment):
             read_bytes = 0
             findings: list[VerifyFinding] = []
-            entries = [segment.table.entries[number] for number in numbers]
+            entries = [segment.table.entries[number] for number in chunk_numbers]
             lengths = [entry.data_id.stored_length_bytes for entry in entries]
             async with aclosing(
                 self._objects.read(key, entries[0].data_id.position, lengths)
             ) as pieces:
-                following = iter(numbers)
+                remaining_numbers = iter(chunk_numbers)
                 async for data in pieces:
                     read_bytes += len(data)
                     finding = await self._threads.run(
-                        self._check, segment, next(following), data, digest
+                        self._check, segment, next(remaining_numbers), data, digest
                     )
                     findings += [finding] if finding is not None else []
-            is_whole = is_whole and not findings
+            all_chunks_intact = all_chunks_intact and not findings
             yield read_bytes, tuple(findings)
-        if is_whole and digest.hexdigest() != manifest.log.sha256:
+        if all_chunks_intact and digest.hexdigest() != manifest.log.sha256:
             yield 0, (_finding(LOG_PART, "the log does not match its SHA-256"),)
 
     def _check(
         self, segment: ReadableSegment, number: int, data: bytes, digest: hashlib._Hash
     ) -> VerifyFinding | None:
-        """Check a chunk and its record batches; runs in a worker thread."""
+        """Checks a chunk and its batches, and returns a finding if they are corrupt.
+
+        It also adds the chunk's content to `digest`. It runs in a worker thread.
+        """
         try:
             chunk = segment.verified_chunk(number, data)
             digest.update(chunk)
@@ -162,7 +176,7 @@ class SegmentVerifier:
         return None
 
     def _groups(self, segment: ReadableSegment) -> Iterator[list[int]]:
-        """Yield the numbers of the chunks of each request."""
+        """Yields the chunk numbers in groups of about `read_size_bytes`, one group per request."""
         group: list[int] = []
         size_bytes = 0
         for number, entry in enumerate(segment.table.entries):
@@ -178,6 +192,7 @@ class SegmentVerifier:
 def _manifest_findings(
     metadata: RemoteLogSegmentMetadata, manifest: Manifest
 ) -> Iterator[VerifyFinding]:
+    """Yields a finding if the manifest's segment id or offsets differ from those in `metadata`."""
     stored = manifest.metadata
     if stored.segment_id != metadata.segment_id:
         yield _finding(MANIFEST_PART, f"it belongs to {stored.segment_id}")

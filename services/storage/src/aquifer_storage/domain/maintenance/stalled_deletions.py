@@ -45,6 +45,7 @@ class StalledDeletions:
         self._delete = delete
         self._clock = clock
         self._min_age_ms = int(min_age_s * 1000)
+        # The result of `delete` for each segment that is still listed, so that it is called once.
         self._was_ours: dict[RemoteLogSegmentId, bool] = {}
         self._deletions = asyncio.Semaphore(_SEGMENTS_AT_ONCE)
         self._writes = asyncio.Semaphore(_WRITES_AT_ONCE)
@@ -57,7 +58,8 @@ class StalledDeletions:
         async for segment in self._metadata.stalled_deletions(self._min_age_ms):
             listed.add(segment.segment_id)
             page.append(segment)
-            if len(page) == DELETED_SEGMENTS.most:
+            is_page_full = len(page) == DELETED_SEGMENTS.most
+            if is_page_full:
                 failure, page = await self._finish_page(page) or failure, []
         failure = await self._finish_page(page) or failure
         self._was_ours = {key: value for key, value in self._was_ours.items() if key in listed}
@@ -65,7 +67,7 @@ class StalledDeletions:
             raise failure
 
     async def _finish_page(self, page: Sequence[RemoteLogSegmentMetadata]) -> AquiferError | None:
-        """Returns the first failure."""
+        """Finishes a page's deletions, partitions concurrently, and returns the first error or None."""
         partitions: dict[TopicIdPartition, list[RemoteLogSegmentMetadata]] = defaultdict(list)
         for segment in page:
             partitions[segment.topic_id_partition].append(segment)
@@ -76,6 +78,11 @@ class StalledDeletions:
         return None
 
     async def _finish_partition(self, segments: Sequence[RemoteLogSegmentMetadata]) -> None:
+        """Deletes the objects of one partition's segments, and records the deletions as finished.
+
+        A segment without objects of ours may be another plugin's, so its deletion is recorded only
+        after `_KEEP_ENTRY_MS`. If one deletion fails, the completed ones are still recorded.
+        """
         done: list[RemoteLogSegmentMetadata] = []
 
         async def delete(segment: RemoteLogSegmentMetadata) -> None:
@@ -94,6 +101,10 @@ class StalledDeletions:
         await self._record(done)
 
     async def _record(self, segments: Sequence[RemoteLogSegmentMetadata]) -> None:
+        """Moves segments of one partition to DELETE_SEGMENT_FINISHED in metadata.
+
+        It tries one call for all of them, and updates them one by one if that call is declined.
+        """
         if not segments:
             return
         step = DeletionStep(

@@ -138,40 +138,48 @@ class StoreCheck:
         self._prefix = key_prefix + FOLDER
 
     async def run(self, names: Collection[str] = ()) -> AsyncGenerator[CheckResult]:
-        """Runs the named checks, or all.
+        """Runs the named checks, or all if `names` is empty, and yields the result of each.
 
-        A failing store is a result, not an error. Safe to run concurrently with anything.
+        A reachability check comes first, and ends the run if it fails. The clean-up comes last. A
+        failing store gives a failed result, not an exception. A run is safe alongside any other use
+        of the store.
         """
-        run = f"{self._prefix}{self._clock.now_ms()}-{uuid4().hex}/"
+        run_folder = f"{self._prefix}{self._clock.now_ms()}-{uuid4().hex}/"
         checks = [check for check in self._checks if not names or check.name in names]
-        total = len(checks) + 2
+        total = len(checks) + 2  # With the reachability check and the clean-up.
         context = CheckContext(
             self._objects,
             self._tested,
             self._clock,
             self._prefix,
-            run,
+            run_folder,
             self._largest_body_bytes,
             self._is_self_hosted,
         )
-        reached = await self._check(Check(name="reachable", run=_reachable), context, 1, total)
-        yield reached
-        if reached.outcome is not Outcome.OK:
+        reachability = await self._check(Check(name="reachable", run=_reachable), context, 1, total)
+        yield reachability
+        if reachability.outcome is not Outcome.OK:
             return
-        is_over = False
+        has_run_all = False
         try:
             for number, check in enumerate(checks, start=2):
-                own = replace(context, folder=f"{run}{check.name}/")
-                yield await self._check(check, own, number, total)
-            is_over = True
+                check_context = replace(context, folder=f"{run_folder}{check.name}/")
+                yield await self._check(check, check_context, number, total)
+            has_run_all = True
         finally:
-            if not is_over:
+            # A caller that stops early gets no more results, but the test objects must still go.
+            if not has_run_all:
                 await self._check(_CLEAN_UP, context, total, total)
         yield await self._check(_CLEAN_UP, context, total, total)
 
     async def _check(
         self, check: Check, context: CheckContext, number: int, total: int
     ) -> CheckResult:
+        """Runs one check within its deadline, and returns its result as number `number` of `total`.
+
+        An error makes the outcome FAILED if the feature is required (`check.without` is None), and
+        DEGRADED otherwise. A timeout is always FAILED.
+        """
         deadline_s = check.deadlines * self._deadline_s
         began_s = self._clock.monotonic_s()
         outcome, is_unverified = Outcome.OK, False
@@ -229,6 +237,7 @@ async def _clean_up(context: CheckContext) -> str:
 
 
 def _begun_ms(run: str) -> int:
+    """Returns when a run began, from its folder's name. Any other key gets a far future time."""
     match = _RUN_FOLDER.match(run)
     return int(match[1]) if match else 1 << 62
 
