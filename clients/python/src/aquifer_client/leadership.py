@@ -15,18 +15,18 @@ def leadership_requests(
     leaders: Mapping[TopicIdPartition, int], followers: Collection[TopicIdPartition]
 ) -> Iterator[pb.OnPartitionLeadershipChangesRequest]:
     """Splits a leadership change into requests that can be sent in any order."""
-    for led in _parts(list(leaders.items())):
+    for some_leaders in _parts(list(leaders.items())):
         yield pb.OnPartitionLeadershipChangesRequest(
             leaders=[
                 pb.LeadPartition(
                     topic_id_partition=convert.tip_to_pb(partition), leader_epoch=leader_epoch
                 )
-                for partition, leader_epoch in led
+                for partition, leader_epoch in some_leaders
             ]
         )
-    for followed in _parts(list(followers)):
+    for some_followers in _parts(list(followers)):
         yield pb.OnPartitionLeadershipChangesRequest(
-            followers=list(map(convert.tip_to_pb, followed))
+            followers=list(map(convert.tip_to_pb, some_followers))
         )
 
 

@@ -26,7 +26,7 @@ class SharedDeclarations:
             await self._batcher.answer(start)
 
     async def _send(self, starts: Sequence[tuple[TopicIdPartition, int]]) -> list[None]:
-        # Of several starts of a partition, the highest stays.
+        # `dict` keeps the last value of a key, which after sorting is a partition's highest start.
         highest = dict(sorted(starts))
         await self._metadata.declare_log_starts(Declaration(*start) for start in highest.items())
         return [None] * len(starts)

@@ -151,10 +151,17 @@ class RemoteLogManagerClient:
         min_one_batch: bool = True,
         isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     ) -> RemoteFetchPlan:
-        """Returns the plan of a `fetch`, without the data.
+        """Returns which segment and range a `fetch` with these arguments would read, without the data.
+
+        Args:
+            leader_epoch: the epoch in `lineage` that holds `fetch_offset`.
+            lineage: the start offset of each of the leader's epochs.
+            min_one_batch: include the first batch even if it exceeds `max_bytes`.
 
         Raises:
-            OffsetOutOfRangeError, RemoteResourceNotFoundError, QuotaExceededError: as `fetch`.
+            OffsetOutOfRangeError: the offset is not remote.
+            RemoteResourceNotFoundError: the segment was deleted meanwhile.
+            QuotaExceededError: retry after `retry_after_ms`.
         """
         read = RemoteRead(
             topic_id_partition,
@@ -182,10 +189,10 @@ class RemoteLogManagerClient:
 
         Args:
             topic_id_partition: the partition.
-            leader_epoch: the lineage's epoch for the offset.
+            leader_epoch: the epoch in `lineage` that holds `fetch_offset`.
             fetch_offset: first offset wanted.
             max_bytes: maximum bytes to return.
-            lineage: leader epoch -> start offset, of the leader.
+            lineage: the start offset of each of the leader's epochs.
             min_one_batch: return the first batch even when it is larger.
             isolation: the isolation level. Aborted records are returned at either level.
 
@@ -220,7 +227,9 @@ class RemoteLogManagerClient:
         log_start_offset: int,
         local_log_start_offset: int,
     ) -> FoundOffset | None:
-        """The first remote record at or after a timestamp; None if the local log must be searched.
+        """Returns the first remote record at or after a timestamp, or None if the local log must be searched.
+
+        `lineage` has the start offset of each of the leader's epochs.
 
         Raises:
             QuotaExceededError: the reader queue is full; retry after `retry_after_ms`.

@@ -40,7 +40,12 @@ logger = structlog.get_logger(__name__)
 
 
 class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
-    """A RemoteLogMetadataManager backed by the metadata service; any replica serves any call."""
+    """A RemoteLogMetadataManager backed by the metadata service; any replica serves any call.
+
+    It also implements the optional interfaces (*capabilities*) `PartitionSummaries`,
+    `SegmentReplacement` and `TaskPauses`. A `lineage` has the start offset of each of the leader's
+    epochs.
+    """
 
     def __init__(self) -> None:
         self._connection = Connection()
@@ -119,7 +124,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         request = pb.ListRemoteLogSegmentsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), leader_epoch=leader_epoch
         )
-        return self._listed(request)
+        return self._stream_segments(request)
 
     async def list_remote_log_segments_from(
         self, topic_id_partition: TopicIdPartition, start_offset: int
@@ -127,12 +132,12 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         request = pb.ListRemoteLogSegmentsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), from_start_offset=start_offset
         )
-        async with aclosing(self._listed(request)) as listing:
+        async with aclosing(self._stream_segments(request)) as listing:
             async for segment in listing:
                 if segment.start_offset >= start_offset:  # a service may ignore the start offset
                     yield segment
 
-    async def _listed(
+    async def _stream_segments(
         self, request: pb.ListRemoteLogSegmentsRequest
     ) -> AsyncGenerator[RemoteLogSegmentMetadata]:
         deadline_s = self._connection.config.stream_deadline_s
@@ -164,6 +169,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
+        """Returns consecutive segments for a read of `max_bytes` from `offset`, as the interface defines them."""
         answer = await self._metadata.get_segment_run(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
@@ -210,7 +216,10 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
-        """Implements the capability `PartitionSummaries`."""
+        """Returns each partition's summary, or None if the version given with the partition is still current.
+
+        This implements the capability `PartitionSummaries`.
+        """
         return await in_halves_if_too_large(self._summarize, partitions)
 
     async def _summarize(
@@ -222,14 +231,17 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def replacement_obstacle(
         self, topic_id_partition: TopicIdPartition, *, compacts: bool
     ) -> str:
-        """Implements the capability `SegmentReplacement`."""
+        """Returns what prevents the replacement of the partition's segments, or "" if nothing does.
+
+        This implements the capability `SegmentReplacement`.
+        """
         response = await self._metadata.get_replacement_obstacle(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), compacts=compacts
         )
         return response.obstacle
 
     async def begin_replacement(self, replacement: Replacement) -> int:
-        """Implements the capability `SegmentReplacement`."""
+        """Begins a `SegmentReplacement`, and returns the generation with which its output must be uploaded."""
         response = await self._metadata.begin_replacement(
             replacement=replacement_to_pb(replacement)
         )
@@ -269,6 +281,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition
     ) -> RecordedLogStart | None:
+        """Returns the log start offset in metadata, with its leader epoch if known; None if none is recorded."""
         answer = await self._metadata.get_earliest_log_offset(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), with_leader_epoch=True
         )
@@ -280,6 +293,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
+        """Sets the log start to `offset`. It may move down only if it still equals `recorded`."""
         await self._metadata.update_earliest_log_offset(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             offset=offset,
@@ -315,10 +329,14 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def watch_partition(
         self, topic_id_partition: TopicIdPartition, from_version: int = 0
     ) -> AsyncIterator[PartitionChange]:
-        """See `RemoteLogMetadataManager`. An interrupted watch resumes on another replica after the last change."""
+        """Yields the changes of a partition's metadata after `from_version`, indefinitely.
+
+        An interrupted watch resumes on another replica after the last change. If an attempt fails
+        before it has yielded any change, the error is raised instead.
+        """
         version = from_version
         while True:
-            moved = False
+            has_progressed = False
             request = pb.WatchPartitionRequest(
                 topic_id_partition=convert.tip_to_pb(topic_id_partition), from_version=version
             )
@@ -327,11 +345,11 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
                 async with aclosing(answers):
                     async for answer in answers:
                         change = convert.partition_change_from_pb(answer)
-                        version, moved = change.version, True
+                        version, has_progressed = change.version, True
                         yield change
                 raise RemoteStorageUnavailableError("the watch ended", reason=ErrorReason.NOT_READY)
             except UnavailableError as error:
-                if not moved:
+                if not has_progressed:
                     raise
                 logger.info("watch_resumed", version=version, error=error.message)
 

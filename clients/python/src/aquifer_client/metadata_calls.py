@@ -1,6 +1,7 @@
-"""Batches and bounds the calls that Kafka clients make a broker send to the metadata service.
+"""Batches and limits the calls that a broker sends to the metadata service on behalf of Kafka clients.
 
-Calls that a lease depends on do not pass through here, so they never wait behind those.
+Calls that a lease depends on do not pass through here, so they never wait behind the clients'
+calls.
 """
 
 from collections.abc import Sequence
@@ -27,12 +28,17 @@ _MAX_WRITE_BYTES: Final = 32 << 10
 
 
 class MetadataCalls:
-    """The queues of one broker. Each serves in order of arrival, and a deadline counts from when its call starts.
+    """The queues of one broker's calls to the metadata service.
+
+    Each queue serves in order of arrival, and a call's deadline counts from when the call starts.
+    Batched writes have two queues, so that those which must wait for the bucket do not hold up the
+    others.
 
     Attributes:
-        singles: For reads, and for the writes that are not batched.
-        changes: For rare changes, which may wait for the bucket.
-        level: The cluster level, which the owner takes from the service's responses.
+        singles: The limit for reads, and for the writes that are not batched.
+        changes: The limit for rare changes, which may wait for the bucket.
+        level: The cluster level, which says which features all processes support. The user of this
+            object updates it from the service's responses.
         waits: The time from a batched write's arrival to its result.
     """
 
@@ -41,9 +47,9 @@ class MetadataCalls:
         self.changes: Final = CallLimit(_MAX_CHANGES, max_wait_s=_MAX_CHANGE_WAIT_S)
         self.level = 0
         metadata = MetadataServiceClient(channel, deadline_s=DEADLINE_S)
-        self._quick = CallBatches(partial(_send, metadata, may_wait=False))
-        self._patient = CallBatches(partial(_send, metadata, may_wait=True), slow_s=inf)
-        self.waits: Final = self._quick.waits
+        self._immediate_writes = CallBatches(partial(_send, metadata, may_wait=False))
+        self._waiting_writes = CallBatches(partial(_send, metadata, may_wait=True), slow_s=inf)
+        self.waits: Final = self._immediate_writes.waits
 
     async def write(
         self,
@@ -53,19 +59,24 @@ class MetadataCalls:
         *,
         deadline_s: float = DEADLINE_S,
     ) -> Any:
-        """Makes a write together with others, or through its own `call` if it is large or the service may be too old.
+        """Sends a write in a batch with others, and returns its response.
+
+        The write goes through its own RPC `call` instead if it is large, or if the service may be
+        too old for batches. A write whose response is too large for a batch is repeated through
+        `call`.
 
         Args:
-            kind: The request's field in `Write`.
+            kind: The name of the request's field in the message `Write`.
 
         Returns:
-            The response of `call`, or None if that is empty.
+            The response of `call`, or None if the write was batched and that response is empty.
         """
         if request.ByteSize() <= _MAX_WRITE_BYTES and ClusterLevel.known(self.level).batches_writes:
             write = pb.Write(**{kind: request})
-            result = await self._quick.submit(write)
+            result = await self._immediate_writes.submit(write)
             if result.must_wait:
-                result = await self._patient.submit(write)
+                # The write has to wait for the bucket, which only the second queue allows.
+                result = await self._waiting_writes.submit(write)
             if result.error:
                 raise from_status(status_pb2.Status.FromString(result.error))
             if not result.is_too_large:

@@ -24,10 +24,10 @@ def summaries_request(
 def summaries_from_pb(
     answer: pb.SummarizePartitionsResponse, asked: int
 ) -> list[PartitionSummary | None]:
-    """Returns the summaries of a response, in the order of the request.
+    """Returns the summaries of a response in the order of the request, with None for an unchanged one.
 
     Raises:
-        InternalError: the response has the wrong number of partitions.
+        InternalError: the response does not have `asked` partitions.
     """
     if len(answer.partitions) != asked:
         raise InternalError(f"requested {asked} partitions, received {len(answer.partitions)}")

@@ -17,7 +17,11 @@ _MAX_SHARED_BYTES: Final = 16 << 10
 
 
 class SegmentChanges:
-    """Records changes. One that a shared request has not recorded is repeated with its own RPC, which tells why."""
+    """Records changes of segment metadata, with concurrent changes sharing one request.
+
+    A change that the shared request has not recorded is repeated with its own RPC, whose error
+    tells why.
+    """
 
     def __init__(self, metadata: MetadataServiceClient) -> None:
         self._metadata = metadata
@@ -26,11 +30,12 @@ class SegmentChanges:
         )
 
     async def record(self, change: pb.SegmentChange) -> bool:
-        """Returns False only for deletions that must be recorded one by one.
+        """Records a change, and returns True. Raises the errors of the change's own RPC.
 
-        Raises the errors of the change's own RPC.
+        Returns False only for a batch of deletions that the caller must record one segment at a
+        time.
         """
-        # The history names the trace of the request, so a traced change needs its own.
+        # A segment's history names the trace of the request, so a traced change needs its own request.
         if not sampled_trace_id() and change.ByteSize() <= _MAX_SHARED_BYTES:
             is_recorded = await self._batcher.answer(change)
             if is_recorded is not None:
@@ -38,7 +43,7 @@ class SegmentChanges:
         return await self._send_alone(change)
 
     async def _send(self, changes: Sequence[pb.SegmentChange]) -> Sequence[bool | None]:
-        """Returns each change's result, or None if it must be sent again."""
+        """Sends the changes in one request, and returns the result of each, or None if it must be repeated alone."""
         if len(changes) == 1:
             return [await self._send_alone(changes[0])]
         request = pb.RecordSegmentChangesRequest(changes=changes)
@@ -51,6 +56,7 @@ class SegmentChanges:
         return [is_recorded or None for is_recorded in response.are_recorded]
 
     async def _send_alone(self, change: pb.SegmentChange) -> bool:
+        """Sends a change with its own RPC. Returns False only if the service declines a batch of deletions."""
         match change.WhichOneof("change"):
             case "add":
                 await self._metadata.add_remote_log_segment_metadata.send(change.add)

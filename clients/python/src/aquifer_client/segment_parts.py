@@ -1,4 +1,8 @@
-"""Converts segments to and from streamed messages."""
+"""Converts segments to and from streamed messages.
+
+A *copy* is the upload of a segment to the storage service. Its *parts* are the log and the small
+files that accompany it, such as the indexes.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
@@ -43,7 +47,7 @@ class Piece(Protocol):
 async def copy_messages(
     metadata: RemoteLogSegmentMetadata, data: LogSegmentData
 ) -> AsyncGenerator[CopyMessage]:
-    """The messages of a copy in protocol order: spec, the indexes, the log, finish."""
+    """Yields the messages of a copy in protocol order: the spec, the small parts, the log, and the finish."""
     small = small_parts(data)
     specs = [pb.PartSpec(part=part, size_bytes=len(content)) for part, content in small]
     specs.append(pb.PartSpec(part=pb.SEGMENT_PART_SEGMENT, size_bytes=data.log_segment.size_bytes))
@@ -70,18 +74,25 @@ async def copy_messages(
 async def read_if_small(
     data: LogSegmentData, messages: AsyncIterator[CopyMessage], deadline_s: float
 ) -> list[CopyMessage]:
-    """Reads the messages of a copy that would fit into one.
+    """Reads and returns all of `messages` if the copy is small enough to be sent as one message.
 
-    It stops early if the log is longer than it has declared.
+    For a larger copy it reads nothing, and returns an empty list. If the log proves longer than its
+    declared size and exceeds the limit, it returns the messages read so far.
     """
     read: list[CopyMessage] = []
-    room = _WHOLE_BYTES
-    if data.log_segment.size_bytes + sum(len(part) for _, part in small_parts(data)) <= room:
+    remaining_bytes = _WHOLE_BYTES
+    if (
+        data.log_segment.size_bytes + sum(len(part) for _, part in small_parts(data))
+        <= remaining_bytes
+    ):
         try:
             async with asyncio.timeout(deadline_s):
                 async for message in messages:
                     read.append(message)
-                    if isinstance(message, WireChunk) and (room := room - len(message.data)) < 0:
+                    if (
+                        isinstance(message, WireChunk)
+                        and (remaining_bytes := remaining_bytes - len(message.data)) < 0
+                    ):
                         break
         except TimeoutError:
             raise DeadlineExceededError(f"the log was not read within {deadline_s:g} s") from None
@@ -111,7 +122,9 @@ def small_parts(data: LogSegmentData) -> list[tuple[pb.SegmentPart.ValueType, by
 async def checked_pieces(
     pieces: AsyncGenerator[Piece], segment_id: str, start_position: int | None
 ) -> AsyncGenerator[bytes | memoryview]:
-    """The bytes of a stream, each piece checked. Closing this closes the stream.
+    """Yields the bytes of each piece of a stream, after checking its position and CRC.
+
+    Closing this generator closes the stream.
 
     Args:
         pieces: messages of the stream.

@@ -52,22 +52,25 @@ def fetch_token(login: OAuthLogin, timeout_s: float) -> Token:
     now, parts = time.time(), urlsplit(login.url)
     value: object
     if parts.scheme == "file":
-        value, stated_s = _read(Path(unquote(parts.path))), None
+        value, expires_in_s = _read(Path(unquote(parts.path))), None
     else:
         with _TRACER.start_as_current_span("oauth token", kind=trace.SpanKind.CLIENT):
             answer = _ask(login, timeout_s)
-        value, stated_s = answer.get("access_token"), _number(answer.get("expires_in"))
+        value, expires_in_s = answer.get("access_token"), _finite_number(answer.get("expires_in"))
     if not isinstance(value, str) or not _BEARER.fullmatch(value):
         raise invalid(
             ENDPOINT,
             "gives no access token; set it to the provider's token endpoint, or a file with only the token",
         )
-    claimed = _number(_claims(value).get("exp"))
-    # The stated lifetime holds even if this machine's clock is ahead of the provider's.
+    exp_claim = _finite_number(_claims(value).get("exp"))
+    # The shortest positive lifetime counts. Unlike the `exp` claim, `expires_in` holds even if this
+    # machine's clock is ahead of the provider's.
     lifetimes = [
-        seconds for seconds in (stated_s, claimed and claimed - now) if seconds and seconds > 0
+        seconds
+        for seconds in (expires_in_s, exp_claim and exp_claim - now)
+        if seconds and seconds > 0
     ]
-    if claimed and not lifetimes:
+    if exp_claim and not lifetimes:
         raise UnauthenticatedError(
             f"the token from {ENDPOINT} has expired; renew it, or correct the clock"
         )
@@ -84,9 +87,16 @@ def unavailable(login: OAuthLogin, cause: str) -> UnavailableError:
 
 
 def _ask(login: OAuthLogin, timeout_s: float) -> dict[str, Any]:
+    """Requests a token from the identity provider, and returns the JSON object of a successful response.
+
+    Raises:
+        UnavailableError: The provider is unreachable or overloaded.
+        UnauthenticatedError: It refuses the client, or its certificate is not trusted.
+        InvalidConfigurationError: It answers with an HTTP status that suggests a wrong URL.
+    """
     try:
         with _opener(login).open(_request(login), timeout=timeout_s) as response:
-            status, answer = response.status, _object(response.read(_MAX_RESPONSE_BYTES))
+            status, answer = response.status, _json_object(response.read(_MAX_RESPONSE_BYTES))
     except (OSError, HTTPException, UnicodeError) as error:
         cause = error.reason if isinstance(error, urllib.error.URLError) else error
         if isinstance(cause, ssl.SSLCertVerificationError):
@@ -105,7 +115,12 @@ def _ask(login: OAuthLogin, timeout_s: float) -> dict[str, Any]:
     if status in (400, 401, 403):
         reasons = [str(answer[key]) for key in ("error", "error_description") if key in answer]
         text = ": ".join(reasons) or f"HTTP {status}"
-        for secret in (_basic(login), quote_plus(login.client_secret), login.client_secret):
+        # The provider's text may echo the secret, in any form in which it was sent.
+        for secret in (
+            _basic_credentials(login),
+            quote_plus(login.client_secret),
+            login.client_secret,
+        ):
             text = text.replace(secret, HIDDEN)
         hint = (
             ""
@@ -133,20 +148,22 @@ def _opener(login: OAuthLogin) -> urllib.request.OpenerDirector:
 
 
 def _request(login: OAuthLogin) -> urllib.request.Request:
+    """Builds the token request of the client credentials grant."""
     body = "grant_type=client_credentials"
     if login.scope:
-        # Unless told to encode, Java sends the scope as it is, so a file may have it encoded.
+        # Unless told to encode, Java sends the scope as it is. So a properties file may have the
+        # scope encoded already, and its `%` and `+` must stay.
         body += f"&scope={quote(login.scope, safe='' if login.encodes else '%+')}"
     headers = {
         "Accept": "application/json",
-        "Authorization": f"Basic {_basic(login)}",
-        # Cloudflare, which is in front of many providers, refuses urllib's own.
+        "Authorization": f"Basic {_basic_credentials(login)}",
+        # Cloudflare, which is in front of many providers, refuses urllib's default user agent.
         "User-Agent": f"aquifer/{__version__}",
     }
     return urllib.request.Request(login.url, body.encode(), headers)
 
 
-def _basic(login: OAuthLogin) -> str:
+def _basic_credentials(login: OAuthLogin) -> str:
     parts = (login.client_id, login.client_secret)
     return base64.b64encode(
         ":".join(map(quote_plus, parts) if login.encodes else parts).encode()
@@ -171,18 +188,18 @@ def _provider(login: OAuthLogin) -> str:
 def _claims(token: str) -> dict[str, Any]:
     """The token's claims, unverified. They are empty if the token is not a JWT."""
     with suppress(ValueError, IndexError):
-        return _object(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
+        return _json_object(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
     return {}
 
 
-def _object(data: bytes) -> dict[str, Any]:
+def _json_object(data: bytes) -> dict[str, Any]:
     with suppress(ValueError, RecursionError):
         if isinstance(parsed := json.loads(data), dict):
             return parsed
     return {}
 
 
-def _number(value: Any) -> float | None:
+def _finite_number(value: Any) -> float | None:
     with suppress(TypeError, ValueError, OverflowError):
         if math.isfinite(number := float(value)):
             return number

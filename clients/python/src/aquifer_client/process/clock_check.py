@@ -19,12 +19,17 @@ logger = structlog.get_logger(__name__)
 
 _INTERVAL_S: Final = 2.0
 _AGREED_INTERVAL_S: Final = 10.0
-"""A jump of the own clock shows without a comparison."""
+"""The interval while the clocks agree. It can be long, because a jump of this process's clock shows
+without a comparison.
+"""
 _DEADLINE_S: Final = 3.0
 
 
 class ClockCheck:
-    """Keeps `clock` compared while the context is open, and reports a skew for `aquifer status`."""
+    """Compares `clock` with the reference clocks periodically while the context is open.
+
+    A skew is reported to the metadata service, which lists it for `aquifer status`.
+    """
 
     def __init__(self, metadata: Channel, own: Clock, *, process: str) -> None:
         """`process` names this process to the operator."""
@@ -33,9 +38,9 @@ class ClockCheck:
         self._process = process
         self._compared = asyncio.Event()
         self._is_skewed = False
-        self._due_s = -inf
+        self._next_check_s = -inf
         # The previous process of this name may have left a report.
-        self._may_be_listed = True
+        self._may_have_report = True
         self._running = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
@@ -53,30 +58,41 @@ class ClockCheck:
         return self.clock
 
     async def _check(self) -> None:
+        """Compares the clocks and reports the result.
+
+        The comparison is skipped only if none is due, no skew is known, and there is no report to
+        clear.
+        """
         now_s = time.monotonic()
-        if now_s < self._due_s and not (self._may_be_listed or self.clock.skew_ms()):
+        if now_s < self._next_check_s and not (self._may_have_report or self.clock.skew_ms()):
             return
         await self._compare()
-        self._due_s = now_s + _AGREED_INTERVAL_S
+        self._next_check_s = now_s + _AGREED_INTERVAL_S
         self._compared.set()
         await self._report(self.clock.skew_ms())
 
     async def _compare(self) -> None:
         asked_s = self.clock.monotonic_s()
         response = await self._metadata.describe_clocks()
-        # With the earlier one, either of them can be wrong without changing any timestamp.
+        # The reference is the earlier of the two clocks, so that either can be wrong without
+        # changing any timestamp.
         self.clock.compare(
             min(response.database_time_ms, response.service_time_ms), asked_s=asked_s
         )
 
     async def _report(self, skew_ms: int) -> None:
+        """Logs the start or end of a skew, and reports the skew to the metadata service.
+
+        A skew of 0 is sent only to clear an earlier report.
+        """
         if skew_ms and not self._is_skewed:
             logger.error("clock_skewed", skew_ms=skew_ms, remedy="see `aquifer status`")
         elif self._is_skewed and not skew_ms:
             logger.info("clock_corrected")
         self._is_skewed = bool(skew_ms)
-        if self._is_skewed or self._may_be_listed:
-            self._may_be_listed = True
+        if self._is_skewed or self._may_have_report:
+            # Set before the call, which may take effect even if it fails.
+            self._may_have_report = True
             skew = pb.ClockSkew(process=self._process, skew_ms=skew_ms)
             await self._metadata.report_clock(skew=skew)
-            self._may_be_listed = self._is_skewed
+            self._may_have_report = self._is_skewed

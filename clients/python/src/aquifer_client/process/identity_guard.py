@@ -1,4 +1,8 @@
-"""Refuses callers that serve another cluster, or another database of this one."""
+"""Refuses callers that serve another cluster, or another database of this cluster.
+
+An *identity* names a cluster and its database. Aquifer's processes send theirs in a header of each
+call.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
@@ -30,12 +34,13 @@ class IdentityGuard:
     """A `CallGuard` that compares the identity in a request with the service's own.
 
     It admits callers without an identity, such as the plugin and users' programs. It also admits
-    all until it has learned its own, because reads must outlast an outage of the metadata service.
+    every caller until it has learned the service's identity, because reads must outlast an outage
+    of the metadata service.
 
     Args:
         service: The service's name, for errors.
-        refresh: Updates the identity, which a rebuild may have changed. It runs before the first
-            call with each identity.
+        refresh: Updates the service's identity, which a rebuild may have changed. It runs before
+            the first call with each caller's identity.
         is_neighbour: Whether another cluster, given by its digest, may use the service too.
     """
 
@@ -67,20 +72,29 @@ class IdentityGuard:
                 yield response
 
     async def _admit(self, call: GuardedCall) -> None:
-        callers = call.headers().get(IDENTITY_HEADER)
-        if not callers or self._admitted.get(callers) == self._identity.text:
+        """Raises an error unless the caller may use the service.
+
+        A caller may do so if either identity is unknown, if both are equal, or if the caller
+        belongs to another cluster that `is_neighbour` accepts. An admission is remembered until the
+        service's identity changes.
+        """
+        caller_identity = call.headers().get(IDENTITY_HEADER)
+        if not caller_identity or self._admitted.get(caller_identity) == self._identity.text:
             return
         await self._refreshes.answer(None)
-        own, cluster = self._identity.text, cluster_of(callers)
-        if own not in ("", callers) and not (
-            cluster != cluster_of(own) and self._is_neighbour and await self._is_neighbour(cluster)
+        own_identity, caller_cluster = self._identity.text, cluster_of(caller_identity)
+        if own_identity not in ("", caller_identity) and not (
+            caller_cluster != cluster_of(own_identity)
+            and self._is_neighbour
+            and await self._is_neighbour(caller_cluster)
         ):
-            raise mismatch(self._service, own, callers)
+            raise mismatch(self._service, own_identity, caller_identity)
         if len(self._admitted) >= _REMEMBERED:
             self._admitted.clear()
-        self._admitted[callers] = own
+        self._admitted[caller_identity] = own_identity
 
     async def _try_refresh(self, callers: Sequence[None]) -> Sequence[None]:
+        """Refreshes the service's identity once for a batch of waiting callers, and ignores a failure."""
         if self._refresh is not None:
             with suppress(AquiferError, TimeoutError):
                 async with asyncio.timeout(_REFRESH_S):

@@ -1,5 +1,8 @@
-"""Tells the metadata service that a process runs, how busy it is, whom it cannot reach, and that it
+"""Tells the metadata service that a process runs, how busy it is, whom it cannot reach, and when it
 stops on purpose.
+
+These reports make up the *roster* of processes. A `Replica` here is the report of one process of a
+service, not a replica of a partition.
 """
 
 import asyncio
@@ -32,6 +35,7 @@ _INTERVAL_S: Final = 2.0
 _DEADLINE_S: Final = 5.0
 _UNREACHABLE_S: Final = 5.0
 _MAX_CALLEES: Final = 64
+_MAX_CAUSE_CHARS: Final = 100
 
 
 @asynccontextmanager
@@ -47,27 +51,36 @@ async def present(
     on_too_old: Callable[[AquiferError], None] | None = None,
     waits: Callable[[], Load] = Load,
 ) -> AsyncIterator[None]:
-    """Reports a process while the context is open.
+    """Reports this process to the metadata service periodically while the context is open.
 
-    Leaving it without an exception reports an orderly stop, which waits up to 2 s.
+    Leaving the context without an exception reports an orderly stop, which waits up to 2 s.
 
-    `on_too_old` gets the refusal if the cluster level is above this release's. A broker needs none,
-    because its claim and its registration are refused too. `waits` returns the process's load,
-    apart from `busy`.
+    Args:
+        metadata: A channel to the metadata service, or a function that records a report.
+        aliases: Further addresses under which the process is known.
+        on_too_old: Gets the error if the report is refused because the cluster level is above this
+            release's. A broker needs no such callback, because its claim and its registration are
+            refused too.
+        waits: Returns the process's load, apart from `busy`, which is measured here.
     """
     process_id, addresses = secrets.randbits(63), await own_addresses(address)
     name = name or f"{service} at {addresses[0]}"
     host, known_as = socket.gethostname(), (*addresses, *aliases)
-    own = Replica(service, name, host, known_as, peers.zone, version=__version__)
-    send = metadata if callable(metadata) else _through(metadata)
+    base_report = Replica(service, name, host, known_as, peers.zone, version=__version__)
+    send = metadata if callable(metadata) else _reporter_on(metadata)
     meter = LoadMeter(service)
 
     async def report() -> None:
-        lost = peers.unreachable(_UNREACHABLE_S)[:_MAX_CALLEES]
-        callees = tuple(Callee(peer.service, peer.address, peer.cause[-100:]) for peer in lost)
+        unreachable = peers.unreachable(_UNREACHABLE_S)[:_MAX_CALLEES]
+        callees = tuple(
+            Callee(peer.service, peer.address, peer.cause[-_MAX_CAUSE_CHARS:])
+            for peer in unreachable
+        )
         load = waits()._replace(busy=meter.busy)
         try:
-            await send(process_id, own._replace(state=state(), unreachable=callees, load=load))
+            await send(
+                process_id, base_report._replace(state=state(), unreachable=callees, load=load)
+            )
         except AquiferError as error:
             if on_too_old is None or not is_too_old(error):
                 raise
@@ -77,7 +90,7 @@ async def present(
         yield
     with suppress(AquiferError, TimeoutError):
         async with asyncio.timeout(_INTERVAL_S):
-            await send(process_id, own._replace(state=STOPPED))
+            await send(process_id, base_report._replace(state=STOPPED))
 
 
 @asynccontextmanager
@@ -88,7 +101,11 @@ async def serving(
     peers: Peers,
     waits: Callable[[], Load] = Load,
 ) -> AsyncIterator[GrpcServer]:
-    """Runs a service's server, and reports it if there is a metadata service."""
+    """Runs a service's server while the context is open, and reports its process to the metadata service.
+
+    Without a metadata service, it only measures the load. The server fails if this release is too
+    old for the cluster.
+    """
     async with (
         server,
         present(
@@ -118,7 +135,8 @@ async def known_replicas(metadata: Channel | None) -> list[Replica] | None:
     return list(map(replica_from_pb, roster.replicas))
 
 
-def _through(metadata: Channel) -> Report:
+def _reporter_on(metadata: Channel) -> Report:
+    """Returns a function that sends a report on the channel."""
     client = MetadataServiceClient(metadata)
 
     async def send(process_id: int, replica: Replica) -> None:

@@ -1,8 +1,8 @@
-"""Tells the WAL files that a rebuild has read from those that have reached the bucket afterwards,
-as from a lagging replica of it.
+"""Tells the WAL files that a rebuild has read from the *late* ones, which reached the bucket afterwards.
 
-A late file may have the only copy of acknowledged records. The store's times cannot identify one,
-because replication keeps them.
+A file can arrive late from a lagging replica of the bucket, and may hold the only copy of
+acknowledged records. The store's timestamps cannot identify it, because replication preserves them.
+So each rebuild records the files that it has read.
 """
 
 from bisect import bisect_right
@@ -13,22 +13,27 @@ from aquifer_core.cluster_metadata.wal import WalFileId
 
 
 def read_files(floor: int, files: Iterable[WalFileId]) -> pb.ReadWalFiles:
-    """Describes the files that a rebuild has found above a WAL epoch.
+    """Returns the record of the files that a rebuild has found in the WAL epochs above `floor`.
 
-    A broker numbers its files, so that takes little space.
+    A broker numbers its files consecutively, so they are stored compactly as runs of sequence
+    numbers.
     """
     read = pb.ReadWalFiles(floor=floor)
-    following = None
+    next_in_run = None
     for broker_id, sequence in sorted({(file.broker_id, file.original.sequence) for file in files}):
-        if (broker_id, sequence) != following:
+        if (broker_id, sequence) != next_in_run:
             read.runs.add(broker_id=broker_id, first_sequence=sequence)
         read.runs[-1].count += 1
-        following = broker_id, sequence + 1
+        next_in_run = broker_id, sequence + 1
     return read
 
 
 def is_late(file: WalFileId, rebuilds: Sequence[pb.ListReadWalFilesResponse]) -> bool:
-    """Whether the last rebuild that would have read a file has not found it. `rebuilds` has the latest first."""
+    """Returns whether the file is missing from the record of the latest rebuild that should have read it.
+
+    A rebuild should have read a file that is above the rebuild's floor and was written before it,
+    which a broker epoch below the rebuild's version shows. `rebuilds` has the latest first.
+    """
     for rebuild in rebuilds:
         if 0 < file.broker_epoch < rebuild.version and file.epoch > rebuild.read_files.floor:
             runs, sequence = rebuild.read_files.runs, file.original.sequence
@@ -37,6 +42,7 @@ def is_late(file: WalFileId, rebuilds: Sequence[pb.ListReadWalFilesResponse]) ->
                 (file.broker_id, sequence),
                 key=lambda run: (run.broker_id, run.first_sequence),
             )
+            # The runs are sorted, so only the last one that starts at or before the file can hold it.
             return not any(
                 run.broker_id == file.broker_id and sequence < run.first_sequence + run.count
                 for run in runs[max(0, place - 1) : place]

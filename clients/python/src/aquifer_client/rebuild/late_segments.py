@@ -1,4 +1,8 @@
-"""Recognises segments that have arrived after an earlier rebuild gave their offsets to other records."""
+"""Recognises *late* segments, which arrived after an earlier rebuild gave their offsets to other records.
+
+A rebuild raises the leader epoch by `EPOCH_GAP`. So the start offset of an epoch after such a jump
+shows from where the offsets were assigned again.
+"""
 
 from collections.abc import Container, Sequence
 
@@ -18,7 +22,8 @@ def late_segments(
 ) -> set[str]:
     """Returns the ids of the late segments.
 
-    A segment is not late if it alone holds some offsets from before that rebuild.
+    A segment is late if metadata does not know it and a rebuild has reassigned some of its offsets.
+    It is exempt if no other segment holds all of its offsets below the reassigned ones.
 
     Args:
         stored: The partition's segments in the store.
@@ -30,22 +35,35 @@ def late_segments(
     epochs = {(entry.epoch, entry.start_offset) for entry in lineage} or {
         pair for segment in complete for pair in segment.segment_leader_epochs.items()
     }
-    starts: dict[int, int] = {}
+    starts_after_rebuild: dict[int, int] = {}
     for epoch, start in sorted(epochs):
         if epoch >= EPOCH_GAP:
-            starts.setdefault(epoch, start)
-    if not starts:
+            starts_after_rebuild.setdefault(epoch, start)
+    if not starts_after_rebuild:
         return set()
-    reused: dict[str, range] = {}
+    offsets_below_reassigned: dict[str, range] = {}
     for segment in (segment.metadata for segment in stored):
-        # That rebuild may not have known the segment's epoch, so the step from it can be smaller.
-        rebuilt = max(segment.segment_leader_epochs, default=0) + EPOCH_GAP // 2
-        cut = min((start for epoch, start in starts.items() if epoch >= rebuilt), default=None)
-        if cut is not None and cut <= segment.end_offset and segment.segment_id.id not in known_ids:
-            reused[segment.segment_id.id] = range(segment.start_offset, cut)
-    held = [
+        # The rebuild may not have known the segment's epoch, so the jump can be less than `EPOCH_GAP`.
+        min_rebuilt_epoch = max(segment.segment_leader_epochs, default=0) + EPOCH_GAP // 2
+        reassigned_from = min(
+            (start for epoch, start in starts_after_rebuild.items() if epoch >= min_rebuilt_epoch),
+            default=None,
+        )
+        if (
+            reassigned_from is not None
+            and reassigned_from <= segment.end_offset
+            and segment.segment_id.id not in known_ids
+        ):
+            offsets_below_reassigned[segment.segment_id.id] = range(
+                segment.start_offset, reassigned_from
+            )
+    held_by_others = [
         range(segment.start_offset, segment.end_offset + 1)
         for segment in complete
-        if segment.segment_id.id not in reused
+        if segment.segment_id.id not in offsets_below_reassigned
     ]
-    return {name for name, before in reused.items() if not without([before], held)}
+    return {
+        segment_id
+        for segment_id, offsets in offsets_below_reassigned.items()
+        if not without([offsets], held_by_others)
+    }

@@ -1,5 +1,10 @@
-"""Chooses the segments that make a partition's log, from a store in which any write or deletion may
-not have arrived.
+"""Chooses the segments that make up a partition's log, from a store that any write or deletion may
+not have reached.
+
+Merging and compaction write segments of a later *generation*, which replace their inputs.
+Compaction eventually erases tombstones. A log that mixes generations could therefore have an old
+value without its tombstone, so that a deleted key returns: such a segment is *unsafe*. A segment is
+*incomplete* if some of its objects are not in the store. `_Segments` maps ids to segments.
 """
 
 from collections.abc import Iterable, Sequence
@@ -17,12 +22,16 @@ _Segments = dict[str, RemoteLogSegmentMetadata]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Choice:
-    """The ids of the chosen segments. A segment in none of the sets is redundant: the used ones have all its offsets.
+    """The ids of the chosen segments.
+
+    A segment in none of the sets is redundant: the used segments have all its offsets.
 
     Attributes:
         used: Their data is in the store, and no later generation replaces them.
-        awaited: Their data has not arrived, and they share no offset with another that is used or awaited.
-        held: The others that cannot be used, and have offsets that no used one has.
+        awaited: Their data has not arrived, and they share no offset with another segment that is
+            used or awaited.
+        held: The other segments that cannot be used, and that have offsets which no used segment
+            has.
     """
 
     used: AbstractSet[str]
@@ -38,17 +47,18 @@ def choose_segments(
     *,
     offline: bool,
 ) -> Choice:
-    """Chooses a partition's segments.
+    """Chooses which of a partition's segments to use, to await and to hold.
 
-    A segment replaces others only if its data is stored, and none that could return an erased key
-    is used.
+    A segment replaces others only if its data is stored. No segment is used that could bring back a
+    deleted key.
 
     Args:
         stored: The partition's segments in the store.
         finished: The segments that metadata serves.
-        new: The stored ones that metadata could still finish.
-        accepted: The partition's accepted gaps.
-        offline: No broker is running. Otherwise nothing is awaited, and the new segments are late.
+        new: The stored segments that metadata could still finish.
+        accepted: The partition's accepted gaps, which are lost offsets that consumers skip.
+        offline: No broker is running. Otherwise nothing is awaited, and the new segments count as
+            having arrived late.
     """
     messages = {segment.segment_id.id: segment for segment in (*finished, *new)}
     incomplete = {segment.metadata.segment_id.id for segment in stored if segment.missing_keys}
@@ -56,32 +66,48 @@ def choose_segments(
         return Choice(used=messages.keys())
     # A segment's manifest has more detail than its row in the database.
     messages |= {segment.metadata.segment_id.id: segment.metadata for segment in stored}
-    everything = {name: segment_metadata_from_pb(message) for name, message in messages.items()}
+    everything = {
+        segment_id: segment_metadata_from_pb(message) for segment_id, message in messages.items()
+    }
     served = {segment.segment_id.id for segment in finished}
     unserved = {segment.segment_id.id: everything[segment.segment_id.id] for segment in new}
-    candidates = {name: everything[name] for name in served} | unserved
+    candidates = {segment_id: everything[segment_id] for segment_id in served} | unserved
     unsafe = _passed_by_compaction(unserved, candidates, accepted, offline=offline)
+    # Excluding an unsafe segment can bring in older generations, so repeat until the log is safe.
     while True:
         used = _newest(_except(candidates, incomplete | unsafe))
-        without_data = {name: candidates[name] for name in served & incomplete}
-        arriving = {name: unserved[name] for name in (unserved.keys() & incomplete) - unsafe}
-        awaited = _sole_holders(arriving, used | without_data) if offline else {}
+        served_without_data = {
+            segment_id: candidates[segment_id] for segment_id in served & incomplete
+        }
+        arriving = {
+            segment_id: unserved[segment_id]
+            for segment_id in (unserved.keys() & incomplete) - unsafe
+        }
+        awaited = _sole_holders(arriving, used | served_without_data) if offline else {}
         spare = _except(candidates, incomplete | unsafe | used.keys())
-        if not (more := _unsafe(used | without_data | awaited, spare, served, everything)):
+        if not (
+            newly_unsafe := _unsafe(used | served_without_data | awaited, spare, served, everything)
+        ):
             break
-        unsafe |= more
+        unsafe |= newly_unsafe
     unused = _except(unserved, used.keys() | awaited.keys())
-    held = {name for name in unused.keys() & (incomplete | unsafe) if _lacks(used, unused[name])}
+    held = {
+        segment_id
+        for segment_id in unused.keys() & (incomplete | unsafe)
+        if _lacks(used, unused[segment_id])
+    }
     return Choice(used=used.keys(), awaited=awaited.keys(), held=held)
 
 
 def _newest(segments: _Segments) -> _Segments:
+    """Returns the segments that no later generation among them replaces."""
     return _except(segments, set(map(str, outdated_segments(segments.values()))))
 
 
 def _sole_holders(incomplete: _Segments, taken: _Segments) -> _Segments:
-    """Chooses incomplete segments that overlap neither `taken` nor each other, preferring later
-    generations and longer segments.
+    """Chooses incomplete segments that overlap neither `taken` nor each other.
+
+    Later generations are preferred, and then longer segments.
     """
     chosen: _Segments = {}
     for name, segment in sorted(
@@ -95,11 +121,12 @@ def _sole_holders(incomplete: _Segments, taken: _Segments) -> _Segments:
 def _passed_by_compaction(
     new: _Segments, candidates: _Segments, accepted: Sequence[range], *, offline: bool
 ) -> set[str]:
-    """Returns the new segments in accepted gaps that compaction has passed, since they may have a
-    key that was erased meanwhile.
+    """Returns the ids of the new segments that lie in an accepted gap and before the end of a compacted segment.
 
-    A segment that only reaches into a gap may have been tiered after the loss, so an offline
-    rebuild keeps it.
+    Such a segment may have a key that compaction has erased meanwhile.
+
+    Normally any overlap with a gap counts. An offline rebuild counts only segments that lie wholly
+    in gaps, because one that merely reaches into a gap may have been tiered after the loss.
     """
     if not accepted:
         return set()
@@ -115,34 +142,46 @@ def _passed_by_compaction(
 
 
 def _unsafe(log: _Segments, spare: _Segments, served: set[str], everything: _Segments) -> set[str]:
-    """Segments to take out of a log in which a value may have outlived its tombstone; none if it is
-    consistent.
+    """Returns the ids of segments to take out of `log` because a value may have outlived its tombstone.
 
-    The segments that lack the tombstone are taken out if earlier generations can replace them;
-    otherwise the one with the value is.
+    It handles the first such value, and returns an empty set if the log is consistent. The later
+    segments that lack the tombstone are taken out if `spare` can replace them; otherwise the
+    segment with the value is. A served segment is never taken out.
+
+    Args:
+        spare: The usable segments that `log` does not use, which are of earlier generations.
+        served: The ids of the segments that metadata serves already.
+        everything: All known segments of the partition.
     """
-    erasing = {
-        name: segment
-        for name, segment in log.items()
+    with_erasures = {
+        segment_id: segment
+        for segment_id, segment in log.items()
         if segment.rewrite and segment.rewrite.erased_after
     }
-    if not erasing:
+    if not with_erasures:
         return set()
-    outputs = [
+    unused_compacted = [
         segment for segment in _except(everything, log.keys()).values() if segment.is_compacted
     ]
-    for name, segment in sorted(log.items(), key=lambda item: item[1].start_offset):
-        later = {key for key, other in erasing.items() if has_outlived(segment, other, outputs)}
-        if name in served:
-            later -= served
-        elif later & served or any(_lacks(spare, log[key]) for key in later):
-            return {name}
-        if later:
-            return later
+    for segment_id, segment in sorted(log.items(), key=lambda item: item[1].start_offset):
+        lacking_tombstone = {
+            other_id
+            for other_id, other in with_erasures.items()
+            if has_outlived(segment, other, unused_compacted)
+        }
+        if segment_id in served:
+            lacking_tombstone -= served
+        elif lacking_tombstone & served or any(
+            _lacks(spare, log[other_id]) for other_id in lacking_tombstone
+        ):
+            return {segment_id}
+        if lacking_tombstone:
+            return lacking_tombstone
     return set()
 
 
 def _lacks(segments: _Segments, wanted: RemoteLogSegmentMetadata) -> bool:
+    """Returns whether `segments` together lack some offset of `wanted`."""
     return bool(without([_offsets(wanted)], map(_offsets, segments.values())))
 
 
