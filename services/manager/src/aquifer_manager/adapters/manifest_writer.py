@@ -1,5 +1,8 @@
-"""Copies the cluster manifest from the metadata service to the object store, for the changes that
-no request waits for.
+"""Copies the cluster manifest from the metadata service to the object store.
+
+The cluster manifest is a snapshot of topics, configs and group offsets, from which a lost database
+is rebuilt. This writer covers the changes that no request waits for. The database *exports* each
+manifest under a higher sequence number.
 """
 
 import asyncio
@@ -26,14 +29,17 @@ logger = structlog.get_logger(__name__)
 _CLEANUP_INTERVAL_S: Final = 3600.0
 _REWRITE_INTERVAL_S: Final = 24 * 3600.0
 """An unchanged manifest is written again this often, and at each start, in case the stored one is damaged."""
-_STANDBY_DELAY: Final = 1.1
+_STANDBY_INTERVALS: Final = 1.1
 """A writer steps in when another's last manifest is this many intervals old."""
 _LAST_WRITE_S: Final = 2.0
 _WARNING_PERCENT: Final = 80
 
 
 class _Export(NamedTuple):
-    """The database's last export, and when it was first seen if it is another writer's."""
+    """The database's last export.
+
+    `seen_s` is when this writer first saw another writer's export, and minus infinity for its own.
+    """
 
     sequence: int
     seen_s: float
@@ -54,13 +60,13 @@ class ManifestWriter:
         self._interval_s = interval_s
         self._due_s = 0.0
         self._cleanup_due_s = 0.0
-        self._settled = ("", 0)
+        self._last_settled = ("", 0)
         self._rewrite_due_s = 0.0
         self._cluster_id = ""
         self._exported_revision: int | None = None
         self._used_percent = 0
         self._writing = asyncio.Lock()
-        self._confirmations = 0
+        self._successful_writes = 0
         self._last_export = _Export(0, -math.inf)
 
     def findings(self) -> Sequence[Finding]:
@@ -79,10 +85,13 @@ class ManifestWriter:
         return [finding if is_over else replace(finding, severity=Severity.WARNING)]
 
     async def write_if_due(self) -> None:
-        """Writes the manifest if the cluster has changed, or if the interval has passed and anything in it has.
+        """Writes the manifest if the cluster metadata has changed, or the interval has passed.
+
+        After an interval, an unchanged manifest is normally not written again.
 
         Raises:
-            AquiferError: A service is unavailable, or the database is older than the stored manifest.
+            AquiferError: A service is unavailable, or the database is older than the stored
+                manifest.
         """
         now_s = self._clock.monotonic_s()
         state = await self._metadata.describe_recovery()
@@ -100,13 +109,13 @@ class ManifestWriter:
         """Returns once the bucket has a manifest with every change that was made before the call.
 
         Raises:
-            AquiferError: That is not certain.
+            AquiferError: It is not certain that the bucket has such a manifest.
         """
         state = await self._metadata.describe_recovery()
         async with self._writing:
-            before = self._confirmations
+            before = self._successful_writes
             await self._write(state.cluster_id, may_wait=False)
-            if self._confirmations == before:
+            if self._successful_writes == before:
                 raise UnavailableError("the cluster manifest was not written; see `aquifer status`")
 
     async def write_last(self) -> None:
@@ -120,15 +129,16 @@ class ManifestWriter:
             logger.info("cluster_manifest_not_written_at_stop", error=str(error) or "timed out")
 
     async def _write(self, cluster_id: str, *, may_wait: bool) -> float | None:
-        """Writes the manifest unless it is current.
+        """Exports the manifest and stores it, unless the bucket's newest one is up to date.
 
-        With `may_wait`, it leaves that to a writer that is keeping up, and returns when to look
-        again.
+        With `may_wait`, nothing is exported while another writer's recent export is in the bucket.
+        The result is then the time at which to check again, and otherwise None.
         """
         listing = await self._storage.list_manifests()
         if listing.read_only:
-            return None  # a rehearsal: the newer manifests are those of the running cluster
-        stored = max(
+            # This is the rehearsal of a recovery: the newer manifests are the running cluster's.
+            return None
+        stored_sequence = max(
             (
                 manifest.sequence
                 for manifest in listing.manifests
@@ -136,30 +146,30 @@ class ManifestWriter:
             ),
             default=0,
         )
-        now_s, last = self._clock.monotonic_s(), self._last_export
-        turn_s = last.seen_s + self._interval_s * _STANDBY_DELAY
-        if may_wait and stored == last.sequence and now_s < turn_s:
-            return turn_s
-        if not stored:
+        now_s, last_export = self._clock.monotonic_s(), self._last_export
+        takeover_s = last_export.seen_s + self._interval_s * _STANDBY_INTERVALS
+        if may_wait and stored_sequence == last_export.sequence and now_s < takeover_s:
+            return takeover_s
+        if not stored_sequence:
             await self._admit(cluster_id, store_is_used=bool(listing.manifests))
         exported = await export_manifest(
-            self._metadata, cluster_id, stored, skip_unchanged=now_s < self._rewrite_due_s
+            self._metadata, cluster_id, stored_sequence, skip_unchanged=now_s < self._rewrite_due_s
         )
         if exported is None:
             return None
-        first, data = exported
+        header, data = exported
         self._last_export, self._used_percent = (
-            _Export(first.sequence, -math.inf),
-            first.used_percent,
+            _Export(header.sequence, -math.inf),
+            header.used_percent,
         )
         if data:
             await self._put(cluster_id, exported)
             self._rewrite_due_s = now_s + _REWRITE_INTERVAL_S
-        elif not first.is_unchanged:
-            logger.error("cluster_manifest_too_large", used_percent=first.used_percent)
-        self._confirmations += bool(data or first.is_unchanged)
-        if first.settled_version and self._clock.monotonic_s() >= self._cleanup_due_s:
-            await self._delete_hand_overs(cluster_id, first.settled_version)
+        elif not header.is_unchanged:
+            logger.error("cluster_manifest_too_large", used_percent=header.used_percent)
+        self._successful_writes += bool(data or header.is_unchanged)
+        if header.settled_version and self._clock.monotonic_s() >= self._cleanup_due_s:
+            await self._delete_hand_overs(cluster_id, header.settled_version)
         return None
 
     async def _delete_hand_overs(self, cluster_id: str, settled_version: int) -> None:
@@ -168,28 +178,37 @@ class ManifestWriter:
         The delay is needed because a replica of the bucket may receive a deletion before the manifest that allows it.
         """
         self._cleanup_due_s = self._clock.monotonic_s() + _CLEANUP_INTERVAL_S
-        (earlier_id, version), self._settled = self._settled, (cluster_id, settled_version)
+        (earlier_id, earlier_version), self._last_settled = (
+            self._last_settled,
+            (cluster_id, settled_version),
+        )
         if earlier_id == cluster_id:
             await self._storage.delete_hand_overs(
-                cluster_id=cluster_id, until_version=min(version, settled_version)
+                cluster_id=cluster_id, until_version=min(earlier_version, settled_version)
             )
 
     async def _put(self, cluster_id: str, exported: ExportedManifest) -> None:
-        first, data = exported
+        """Uploads an exported manifest, after waiting for the journal's mirror to reach it."""
+        header, data = exported
         mirror = GrpcJournalMirror(self._storage.channel, cluster_id)
         await exported.await_mirror(mirror.objects, self._clock)
 
         async def parts() -> AsyncIterator[manifest_pb2.PutManifestRequest]:
             for part in split_manifest(data):
                 yield manifest_pb2.PutManifestRequest(
-                    cluster_id=cluster_id, sequence=first.sequence, size_bytes=len(data), data=part
+                    cluster_id=cluster_id, sequence=header.sequence, size_bytes=len(data), data=part
                 )
 
         await self._storage.put_manifest.send(parts())
-        logger.debug("cluster_manifest_written", sequence=first.sequence, size_bytes=len(data))
+        logger.debug("cluster_manifest_written", sequence=header.sequence, size_bytes=len(data))
 
     async def _admit(self, cluster_id: str, *, store_is_used: bool) -> None:
-        """Admits a new cluster to the store on behalf of a storage service that has no metadata endpoint."""
+        """Has the metadata service admit a new cluster to the object store.
+
+        The storage service normally does that when it verifies its store. This is done on behalf of
+        one that cannot, because it has no metadata endpoint. `store_is_used` says whether the store
+        already has manifests.
+        """
         if (await self._metadata.describe_owner()).is_new:
             storage = await self._storage.get_capabilities()
             if not storage.verifies_store:

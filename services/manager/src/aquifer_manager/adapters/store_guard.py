@@ -18,7 +18,7 @@ from aquifer_rpc.channel import Channel
 
 
 class StoreGuard:
-    """Samples the store whenever storage reports another location."""
+    """Checks that the object store has segments that metadata lists, once for each location."""
 
     def __init__(self, metadata: Channel, storage: Channel) -> None:
         self._metadata = MetadataServiceClient(metadata)
@@ -27,11 +27,13 @@ class StoreGuard:
         self._verified_location: str | None = None
 
     async def require(self) -> None:
-        """Return if segments may be copied and deleted.
+        """Raises unless storage uses the right object store, so that segments may be copied and deleted.
+
+        A storage service that verifies its store itself is trusted.
 
         Raises:
-            PreconditionError: it is the wrong store (STORE_MISMATCH).
-            UnavailableError: a service is unavailable.
+            PreconditionError: It is the wrong store (STORE_MISMATCH).
+            UnavailableError: A service is unavailable.
         """
         if self._storage_verifies:
             return
@@ -50,6 +52,7 @@ class StoreGuard:
         self._verified_location = store.location
 
     async def _matches_metadata(self) -> bool:
+        """Returns whether the store has any segment of a sample from metadata, or the sample is empty."""
         sample = await self._metadata.sample_segments()
         for segment in sample.segments:
             request = pb.DescribeSegmentRequest(metadata=segment)

@@ -25,7 +25,11 @@ def observe_wal(manager: WalFileManager, epochs: EpochCollector) -> None:
 def wal_values(
     manager: WalFileManager, summary: WalSummary, epochs: EpochCollector
 ) -> dict[str, float]:
-    """Returns the current value of each WAL metric, by its name."""
+    """Returns the current value of each WAL metric, by its name.
+
+    `manager` and its `summary` count the files of leader-based topics, and `epochs` those of
+    coordinated topics.
+    """
     return {
         semconv.WAL_FILES.name: summary.files + epochs.files,
         semconv.WAL_BYTES.name: summary.size_bytes + epochs.size_bytes,
@@ -40,6 +44,8 @@ def wal_values(
 
 
 def _report(metric: semconv.Metric) -> None:
+    """Registers a WAL metric, which has a value for each observed manager that has a summary."""
+
     def callback(_options: CallbackOptions) -> list[Observation]:
         return [
             Observation(wal_values(manager, manager.summary, epochs)[metric.name])

@@ -1,4 +1,4 @@
-"""What the links of a manager share, and what the parts of one link do."""
+"""The components that all links of a manager share, and the shared state of one link."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -40,7 +40,7 @@ class LinkParts:
         scratch: Opens an empty file that is gone once it is closed.
         require_store: Raises if storage uses the wrong store.
         write_manifest: Returns once the bucket has the present cluster metadata.
-        audited_loss: See `Audits.loss_in`.
+        audited_loss: Returns a loss that an audit has found in a topic; see `Audits.loss_in`.
     """
 
     channels: tuple[Channel, Channel]
@@ -63,7 +63,7 @@ class LinkContext:
     Attributes:
         link, patterns: The definition; empty until it has been read.
         extents: Reads the bounds of a copy, in one request with those that others ask for meanwhile.
-        finishes: Finishes uploaded segments, likewise.
+        finishes: Marks uploaded segments as finished, also in shared requests.
         uploads: Limits the uploads that run at once.
         overridden: The keys among `FOREIGN_DEFAULTS` that this manager or a broker sets.
         reaches_source: The last look at the source has succeeded.
@@ -105,6 +105,7 @@ class LinkContext:
     async def _finish(self, updates: Sequence[RemoteLogSegmentMetadataUpdate]) -> list[None]:
         finished = map(segment_update_to_pb, updates)
         await self.service.finish_linked_segments(run=self.run, finished=finished)
-        if self.uploads.locked():  # Others keep the uploads busy, and the next call gets more.
+        # While every upload slot is busy, waiting costs nothing and makes the next batch larger.
+        if self.uploads.locked():
             await asyncio.sleep(_GATHER_S)
         return [None] * len(updates)

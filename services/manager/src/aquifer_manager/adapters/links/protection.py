@@ -14,11 +14,13 @@ from aquifer_manager.domain.links.protection import readable_by_all
 
 
 class Protection:
-    """A topic is unprotected if the source has no authorizer, or if its ACLs let a client without a
-    login read, and the link is one.
+    """Decides whether a link's source protects a topic against anonymous readers.
+
+    A topic is unprotected if the source has no authorizer. It is also unprotected if the link has
+    no login, and the source's ACLs let a client without a login read it.
 
     A link with a login cannot tell what others may do, because Kafka hides its super users, its
-    defaults and who can log in.
+    defaults and who can log in. It takes every topic of a source with an authorizer for protected.
     """
 
     def __init__(self, context: LinkContext) -> None:
@@ -28,9 +30,10 @@ class Protection:
     async def read(
         self, source: Source, topics: Collection[str], *, anyway: bool
     ) -> dict[str, bool]:
-        """Returns whether each topic is protected.
+        """Returns whether each topic is protected, by name.
 
-        Unless `anyway`, it returns nothing while a source with many ACLs gets a pause.
+        A pause that grows with the number of ACLs follows each listing of them. During that pause
+        the result is empty, unless `anyway` is set.
         """
         clock = self._context.clock
         if not topics or not (anyway or clock.monotonic_s() >= self._due_s):
@@ -40,8 +43,13 @@ class Protection:
         except PermissionDeniedError, InvalidRequestError:
             return dict.fromkeys(topics, True)
         self._due_s = clock.monotonic_s() + len(acls or ()) * ACL_S
+        # `acls` is None without an authorizer, and a link with a `key_id` has a sealed login.
         if acls is None or self._context.link.key_id:
             return dict.fromkeys(topics, acls is not None)
         readable = await asyncio.to_thread(readable_by_all, acls, topics)
-        by_default = None in readable.values() and await may_allow_everyone(source, acls)
-        return {name: not (by_default if said is None else said) for name, said in readable.items()}
+        # None stands for a topic without an ACL, for which the source's default decides.
+        allowed_by_default = None in readable.values() and await may_allow_everyone(source, acls)
+        return {
+            name: not (allowed_by_default if allowed is None else allowed)
+            for name, allowed in readable.items()
+        }

@@ -42,7 +42,7 @@ class ReadOnlyConnections:
         self._cluster_id = cluster_id
 
     async def ask(self, address: Address, request: str, **fields: Untyped) -> Untyped:
-        """Sends a request as `Connections.ask` does.
+        """Sends the named Kafka request to a broker of the source, and returns the response.
 
         Raises:
             AssertionError: The request could change the source. Nothing was sent.

@@ -1,4 +1,8 @@
-"""Reads a source partition from its tiered segments where it has any, and otherwise from its leader."""
+"""Reads a partition of a link's source: from its tiered segments if possible, else from its leader.
+
+A `SourceLog` holds a partition's offsets as they were last listed. Its *decided* records are those
+below its last stable offset. The link's quota limits the bytes that are read per second.
+"""
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
@@ -36,7 +40,10 @@ class Fetched(NamedTuple):
 async def fetch_rests(
     context: LinkContext, source: Source, offsets: Mapping[SourceLog, int]
 ) -> dict[SourceLog, Fetched]:
-    """Fetches from several logs of one leader at once. Returns those whose decided records have all fitted."""
+    """Fetches several logs of one leader in one request, each from its offset in `offsets`.
+
+    Returns only the logs for which the response reaches the last stable offset.
+    """
     if not offsets:
         return {}
     max_bytes = read_bytes(context.link.max_bytes_per_second, FETCH_BYTES)
@@ -55,7 +62,11 @@ async def fetch_rests(
 
 @asynccontextmanager
 async def _charged(context: LinkContext, max_bytes: int) -> AsyncIterator[list[int]]:
-    """Waits for the link's quota. The list that it yields takes the sizes that were really read."""
+    """Reserves `max_bytes` of the link's quota for a read, and waits if the quota is used up.
+
+    The caller appends the sizes that it has read to the yielded list. The rest of the reservation
+    is given back on exit.
+    """
     sizes: list[int] = []
     try:
         if (quota_s := context.quota.charge(max_bytes)) > 0:
@@ -86,34 +97,38 @@ class SourceReader:
         self._last_offset = -1
 
     async def read(self, offset: int, lowest_epoch: int) -> bytes | None:
-        """Returns batches from the one that holds an offset, or from the next.
+        """Returns batches from the one that holds `offset`, or from the next one.
 
-        None of them has an epoch below `lowest_epoch`.
+        `lowest_epoch` is a known lower bound of their leader epochs. A read without such a batch is
+        repeated, with longer waits unless compaction may have emptied the end of the log.
 
         Returns:
-            None if the source has throttled the link, and no bytes if it has shown that its decided
-            records end before the offset.
+            None if the source has throttled the link. Empty bytes if the source has shown that it
+                has no decided record from `offset` on.
 
         Raises:
-            SilentError: It has done neither.
+            SilentError: The source returns no batch for another reason.
         """
         fetched, self._fetched = self._fetched, None
         if fetched and fetched.offset == offset:
             return fetched.data
-        is_plausible = may_be_emptied(self._configs)
+        may_be_empty = may_be_emptied(self._configs)
         for wait_s in _WAITS_S:
             data = await self.read_once(
-                offset, lowest_epoch, _WAITS_S[0] if is_plausible else wait_s
+                offset, lowest_epoch, _WAITS_S[0] if may_be_empty else wait_s
             )
             if data is None or has_offset(data, offset):
                 return data
         offsets = range(offset, self._stable)
-        if is_plausible and is_emptied(offsets, await self._source.newest_offset(self._partition)):
+        if may_be_empty and is_emptied(offsets, await self._source.newest_offset(self._partition)):
             return b""
         raise SilentError(f"the source returns no batch for offset {offset}")
 
     async def read_once(self, offset: int, lowest_epoch: int, wait_s: float) -> bytes | None:
-        """Makes one attempt, whose result is like that of `Source.fetch`."""
+        """Reads once from `offset`, within the quota. The leader waits up to `wait_s` for records.
+
+        Returns the batches, which may be none, or None if the source has throttled the link.
+        """
         max_bytes = read_bytes(self._context.link.max_bytes_per_second, FETCH_BYTES)
         async with _charged(self._context, max_bytes) as sizes:
             data = await self._read(offset, lowest_epoch, max_bytes, wait_s)
@@ -123,9 +138,14 @@ class SourceReader:
     async def _read(
         self, offset: int, lowest_epoch: int, max_bytes: int, wait_s: float
     ) -> bytes | None:
+        """Reads from the source's tiered segments, or else from its brokers, and counts the bytes.
+
+        After the first miss in the segments, this reader asks only brokers. Returns None if the
+        source has throttled the link.
+        """
         context = self._context
         data: bytes | None = (
-            await self._tiered(offset, lowest_epoch, max_bytes) if self._may_be_tiered else b""
+            await self._read_tiered(offset, lowest_epoch, max_bytes) if self._may_be_tiered else b""
         )
         if data:
             context.bucket_bytes += len(data)
@@ -137,10 +157,11 @@ class SourceReader:
             context.broker_bytes += len(data or b"")
         return data
 
-    async def _tiered(self, offset: int, lowest_epoch: int, max_bytes: int) -> bytes:
-        """Reads from the segment that the leader itself would choose.
+    async def _read_tiered(self, offset: int, lowest_epoch: int, max_bytes: int) -> bytes:
+        """Reads from the source's tiered segment for `offset`. Returns no bytes if there is none.
 
-        Records that an unclean election gave up are thus left out.
+        It uses the segment that the leader itself would choose, and only up to the end of the
+        offset's leader epoch. Records that an unclean election gave up are thus left out.
         """
         (metadata, storage), partition = self._context.parts.history, self._partition
         if offset > self._last_offset:

@@ -1,4 +1,8 @@
-"""Reads a link's source through Kafka's protocol. It can send no request that changes anything there."""
+"""Reads a link's source cluster through Kafka's protocol.
+
+It can send no request that changes anything there. *Decided* records are those below the last
+stable offset. `Results` map each partition to a value or to an error.
+"""
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -46,6 +50,8 @@ FETCH_BYTES: Final = 4 << 20
 _SET_ON_TOPIC, _DEFAULT, _SET_ON_GROUP = 1, 5, 8
 _OFFSET_OUT_OF_RANGE: Final = 1
 _TOPICS_PER_REQUEST: Final = 100
+_FETCH_ATTEMPTS: Final = 2
+"""One at the leader, and one at the replica that the leader prefers."""
 _LIMITS: Final = RouterLimits(max_keys_per_request=1_000)
 _NO_LEADER: Final = "it has no leader at the source that describes it"
 _OPEN_STATES: Final = ("Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence")
@@ -60,7 +66,7 @@ _RIGHTS: Final = {
 
 
 class SourceLog(NamedTuple):
-    """A partition's offsets, as its leader has listed them."""
+    """A partition's log start, last stable offset and high watermark, as its leader listed them."""
 
     partition: KafkaPartition
     start: int
@@ -175,8 +181,9 @@ class Source:
         }
 
     async def configured_groups(self) -> list[str] | None:
-        """Lists the groups that have configs, whether or not they exist; None if the source cannot,
-        as Kafka before 4.1.
+        """Lists the groups that have configs, whether or not the groups exist.
+
+        Returns None if the source lacks the request, as Kafka does before 4.1.
         """
         try:
             response = await self.ask(
@@ -201,9 +208,10 @@ class Source:
         }
 
     async def broker_configs(self, broker_id: int, keys: Sequence[str]) -> dict[str, str]:
-        """Reads settings of a broker.
+        """Reads settings of a broker, by key.
 
-        One that is set has the value `set` if Kafka hides it, as for a secret or a plugin's key.
+        If a setting is set but Kafka hides its value, as for a secret or a plugin's key, the value
+        is the text `set`.
         """
         address = self.brokers.get(broker_id)
         [result] = await self._configs(address, BROKER_RESOURCE, [str(broker_id)], tuple(keys))
@@ -233,12 +241,15 @@ class Source:
     async def logs(
         self, partitions: Iterable[KafkaPartition]
     ) -> Results[KafkaPartition, SourceLog]:
-        """Lists the offsets of partitions. The end is read last, so it is never below the others."""
+        """Lists each partition's log start, last stable offset and high watermark.
+
+        The high watermark is read last, so it is never below the other two.
+        """
 
         async def ask(
-            leader: Address, led: list[KafkaPartition]
+            leader: Address, of_leader: list[KafkaPartition]
         ) -> Results[KafkaPartition, SourceLog]:
-            list_offsets = partial(reads.list_offsets, partial(self.ask, leader), led)
+            list_offsets = partial(reads.list_offsets, partial(self.ask, leader), of_leader)
             answers = [
                 await list_offsets(EARLIEST),
                 await list_offsets(LATEST, committed=True),
@@ -246,7 +257,7 @@ class Source:
             ]
             await self.confirm(leader)
             found: Results[KafkaPartition, SourceLog] = {}
-            for partition in led:
+            for partition in of_leader:
                 rows = [answer[partition] for answer in answers if partition in answer]
                 if code := next((row.error_code for row in rows if row.error_code), None):
                     found[partition] = refusal("ListOffsets", code)
@@ -276,9 +287,13 @@ class Source:
     async def _offsets_at(
         self, partitions: Iterable[KafkaPartition], timestamp: int, replica_id: int
     ) -> Results[KafkaPartition, int]:
-        async def ask(leader: Address, led: list[KafkaPartition]) -> Results[KafkaPartition, int]:
+        """Asks each partition's leader for the offset of `timestamp` with ListOffsets."""
+
+        async def ask(
+            leader: Address, of_leader: list[KafkaPartition]
+        ) -> Results[KafkaPartition, int]:
             rows = await reads.list_offsets(
-                partial(self.ask, leader), led, timestamp, replica_id=replica_id
+                partial(self.ask, leader), of_leader, timestamp, replica_id=replica_id
             )
             return {
                 partition: refusal("ListOffsets", row.error_code) if row.error_code else row.offset
@@ -290,6 +305,7 @@ class Source:
     async def may_have_transaction(self) -> bool:
         """Whether any transaction is open, or the source may hide one from the link's user."""
         try:
+            # A refusal for a made-up id shows that the listings may omit transactions.
             probe = await self.ask(None, "describe_transactions", transactional_ids=(SAMPLE,))
             if any(
                 row.error_code.name.endswith("authorization_failed")
@@ -312,20 +328,29 @@ class Source:
         """Lists the ids of the producers that the partitions remember, each with whether it is transactional."""
 
         async def ask(
-            leader: Address, led: list[KafkaPartition]
+            leader: Address, of_leader: list[KafkaPartition]
         ) -> Results[KafkaPartition, dict[int, bool]]:
             topics = [
-                {"name": name, "partition_indexes": tuple(partition.number for partition in some)}
-                for name, some in reads.partitions_by_topic(led).items()
+                {
+                    "name": name,
+                    "partition_indexes": tuple(partition.number for partition in of_topic),
+                }
+                for name, of_topic in reads.partitions_by_topic(of_leader).items()
             ]
             response = await self.ask(leader, "describe_producers", topics=topics)
-            named = {(partition.topic, partition.number): partition for partition in led}
+            # A producer is transactional if it has a coordinator epoch or an open transaction.
+            by_key = {(partition.topic, partition.number): partition for partition in of_leader}
             return {
-                named[topic.name, row.partition_index]: refusal("DescribeProducers", row.error_code)
+                by_key[topic.name, row.partition_index]: refusal(
+                    "DescribeProducers", row.error_code
+                )
                 if row.error_code
                 else {
-                    one.producer_id: max(one.coordinator_epoch, one.current_txn_start_offset) >= 0
-                    for one in row.active_producers
+                    producer.producer_id: max(
+                        producer.coordinator_epoch, producer.current_txn_start_offset
+                    )
+                    >= 0
+                    for producer in row.active_producers
                 }
                 for topic in response.topics
                 for row in topic.partitions
@@ -334,7 +359,10 @@ class Source:
         return await self._at_leaders(partitions, ask)
 
     async def epoch_end(self, partition: KafkaPartition, epoch: int) -> tuple[int, int]:
-        """Returns the leader's last epoch up to this one, and its end; -1 for both if the leader does not know."""
+        """Returns the leader's highest epoch that is at most `epoch`, and that epoch's end offset.
+
+        Both are -1 if the leader does not know.
+        """
         rows = await reads.epoch_ends(partial(self.ask, partition.leader), {partition: epoch})
         if (row := rows.get(partition)) is None:
             raise UnavailableError(
@@ -347,14 +375,16 @@ class Source:
     async def epoch_at(
         self, partition: KafkaPartition, offset: int, lowest: int
     ) -> tuple[int, int]:
-        """Finds the leader epoch of an offset, which is known to be at least `lowest`, and the
-        epoch's end. It reads no record.
+        """Returns the leader epoch of `offset` and that epoch's end offset, without reading a record.
+
+        It is a binary search from `lowest`, a known lower bound, to the present epoch. The present
+        epoch's end is `LONG_MAX`.
         """
         low, high, end = max(lowest, 0), max(partition.leader_epoch, 0), LONG_MAX
         while low < high:
             middle = (low + high) // 2
-            if (found := (await self.epoch_end(partition, middle))[1]) > offset:
-                high, end = middle, found
+            if (middle_end := (await self.epoch_end(partition, middle))[1]) > offset:
+                high, end = middle, middle_end
             else:
                 low = middle + 1
         return high, end
@@ -379,15 +409,20 @@ class Source:
         until: int = 0,
         wait_s: float = 0.5,
     ) -> bytes | None:
-        """Fetches decided batches, aborted ones and markers included, from the replica that the
-        leader chooses.
+        """Fetches decided batches from `offset` on, including aborted ones and markers.
+
+        It asks the leader, and then the read replica that the leader prefers, if any.
 
         Returns:
-            None if the source has only throttled the link. An empty result comes from a replica
-            whose decided records reach `until`.
+            The batches. None if the source has only throttled the link. Empty bytes if the replica
+                has no batch although its last stable offset is at least `until`.
+
+        Raises:
+            UnavailableError: There is no batch, and no replica has shown that it has reached
+                `until`.
         """
         address = partition.leader
-        for _ in range(2):
+        for _ in range(_FETCH_ATTEMPTS):
             fetched = await self._fetch_at(address, {partition: offset}, max_bytes, wait_s)
             if (row := fetched.rows.get(partition)) is not None and row.error_code:
                 raise refusal("Fetch", row.error_code)
@@ -397,7 +432,7 @@ class Source:
             if row is None or row.preferred_read_replica < 0:
                 break
             if row.preferred_read_replica not in self.brokers:
-                await self.topics(())
+                await self.topics(())  # This refreshes the list of brokers.
             if (address := self.brokers.get(row.preferred_read_replica)) is None:
                 break
         if fetched.throttle_s:
@@ -409,7 +444,10 @@ class Source:
     async def fetch_together(
         self, offsets: Mapping[KafkaPartition, int], max_bytes: int
     ) -> dict[KafkaPartition, bytes]:
-        """Fetches from partitions of one leader, each up to its share of a size. It omits those that need `fetch`."""
+        """Fetches from several partitions of one leader, which share `max_bytes`, without waiting.
+
+        A partition that returns an error or no records is omitted; use `fetch` for it.
+        """
         fetched = await self._fetch_at(next(iter(offsets)).leader, offsets, max_bytes, 0)
         await asyncio.sleep(fetched.throttle_s)
         return {
@@ -455,7 +493,7 @@ class Source:
 
 
 def refusal(request: str, code: Any) -> AquiferError:
-    """The error for one of Kafka's codes in the response to a request."""
+    """Returns the exception for a Kafka error code in the source's response to `request`."""
     text = f"the source answers {request} with {code.name.upper()}"
     if code.name.endswith("authorization_failed"):
         right = _RIGHTS.get(request, f"Describe on the {code.name.partition('_')[0]}")

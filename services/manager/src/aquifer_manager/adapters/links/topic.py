@@ -1,4 +1,9 @@
-"""The state of one topic that a link copies."""
+"""The state of one topic that a link copies from its source cluster.
+
+The *copy* is the topic in this cluster. A partition is *confirmed* while the source is known to
+have the same history. An *item* is a checklist entry that stands in the way of the topic's
+promotion, and a *passing* item is one that clears by itself.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -91,27 +96,37 @@ class TopicCopy:
 
     @property
     def is_replaceable(self) -> bool:
-        """Whether every partition is confirmed, and still has the leader epoch in which it was."""
+        """Whether the source can supply the whole topic again, so that the copy may be deleted.
+
+        Every partition must be confirmed, and its last listing must have succeeded with the leader
+        and leader epoch that it still has.
+        """
         return (
             self.is_confirmed
             and self.source is not None
             and all(
                 partition.seen is not None
-                and partition.seen.partition == theirs
+                and partition.seen.partition == at_source
                 and not partition.listing.cause
-                for partition, theirs in zip(self.partitions, self.source.partitions, strict=False)
+                for partition, at_source in zip(
+                    self.partitions, self.source.partitions, strict=False
+                )
             )
         )
 
     @property
     def delay_s(self) -> float:
-        """The shortest time between two segments. Records and tombstones are fetched well before they can go."""
+        """The shortest time between two segments of a partition.
+
+        It is the link's delay, but at most a quarter of the time for which the source keeps records
+        and tombstones, so that they are fetched well before they can go.
+        """
         kept_ms = (self.configs.tombstone_ms, self.configs.retention_ms) if self.configs else ()
         limits_ms = (limit_ms / 4 for limit_ms in kept_ms if limit_ms is not None)
         return min([self._context.delay_ms, *limits_ms]) / 1000
 
     def grow(self, count: int) -> None:
-        """Adds the partitions up to a count."""
+        """Adds partitions until the topic has `count` of them."""
         topic_id = KafkaUuid.parse(self.topic_id)
         self.partitions.extend(
             PartitionCopy(
@@ -121,7 +136,11 @@ class TopicCopy:
         )
 
     def find(self, source: SourceTopic | None) -> None:
-        """Takes the source's topic of this name. One with another id is another history."""
+        """Records the source's topic of this name, which is None if the source has not described it.
+
+        A missing topic, or one with another id and thus another history, becomes the copy's
+        `problem`.
+        """
         is_same = source is not None and source.topic_id == self.source_topic_id
         self.source, self._conflict = source if is_same else None, ""
         if source is None:
@@ -133,10 +152,13 @@ class TopicCopy:
             self._conflict = f"the source has created it again; {conflict_remedy(self.name)}"
 
     def observe(self, logs: Mapping[KafkaPartition, SourceLog | AquiferError], at_ms: int) -> None:
-        """Takes the offsets that the source has listed after a time."""
+        """Gives each partition the source's offsets, from a listing that began at `at_ms`.
+
+        It also updates `written_ms` if an end offset has changed.
+        """
         assert self.source is not None
-        for partition, theirs in zip(self.partitions, self.source.partitions, strict=False):
-            partition.observe(logs[theirs], at_ms, self.configs)
+        for partition, at_source in zip(self.partitions, self.source.partitions, strict=False):
+            partition.observe(logs[at_source], at_ms, self.configs)
         ends = [partition.seen.end if partition.seen else -1 for partition in self.partitions]
         if ends != self._ends:
             self._ends, self.written_ms = ends, self._context.clock.now_ms()
@@ -150,7 +172,7 @@ class TopicCopy:
         now_s = self._context.clock.monotonic_s()
         if cause := self._conflict or self.following.lasting(now_s):
             return cause
-        if lost := self._first(lost_here):
+        if lost := self._first_item(lost_here):
             return str(lost)
         for partition in self.partitions:
             if cause := partition.copying.lasting(now_s) or partition.listing.lasting(now_s):
@@ -162,23 +184,30 @@ class TopicCopy:
         # An earlier audit may have seen another topic of this name.
         if finding := self._context.parts.audited_loss(self.name, self._adopted_s):
             return audited_loss(self.name, finding.cause)
-        return self._first(later_start)
+        return self._first_item(later_start)
 
     def items(self) -> list[Item]:
-        """What keeps the topic's records and transactions from a promotion, without its name."""
+        """Returns the items about the topic's records and transactions. They do not name the topic.
+
+        A failure is the only item. Otherwise there is at most one for an open transaction, and one
+        for whatever else keeps the copy incomplete.
+        """
         if cause := self.problem() or self.following.cause:
             return [Item.of_failure(cause, Check.RECORDS)]
         logs = ((one.where.partition, one.seen) for one in self.partitions)
-        undecided = (
+        open_transactions = (
             open_transaction(number, log.stable)
             for number, log in logs
             if log and log.stable < log.end
         )
-        first = next(undecided, None)
-        return list(filter(None, [first, self._unready() or self._unsettled()]))
+        first = next(open_transactions, None)
+        return list(filter(None, [first, self._setup_item() or self._records_item()]))
 
     def progress(self) -> pb.TopicProgress:
-        """Returns the topic's part of the report. What this manager has not seen comes from the earlier report."""
+        """Returns the topic's row in the link's report.
+
+        Values that this manager has not seen yet come from the earlier manager's report.
+        """
         earlier, partitions = self._earlier, self.partitions
         expired_offsets = sum(partition.expired_offsets for partition in partitions)
         if expired_offsets != self._expired_offsets:
@@ -202,10 +231,14 @@ class TopicCopy:
             progress.blocker = shortened(next(map(str, self.items()), ""), _MAX_TEXT)
         return progress
 
-    def _first(self, check: Callable[[str, int, SourceRange, int], Item | None]) -> Item | None:
-        """Compares each partition with the start of its source, and returns the first item.
+    def _first_item(
+        self, check: Callable[[str, int, SourceRange, int], Item | None]
+    ) -> Item | None:
+        """Returns the first item that `check` finds in a partition, or None.
 
-        Their remedy deletes the copy, so what a source had before it fell silent does not count.
+        `check` gets the topic's name, the partition, the copy's offsets and the source's log start.
+        The remedy of its items deletes the copy, so a partition is skipped unless the source has
+        just listed it.
         """
         found = (
             check(self.name, one.where.partition, one.extent, one.seen.start)
@@ -214,7 +247,8 @@ class TopicCopy:
         )
         return next(filter(None, found), None)
 
-    def _unready(self) -> Item | None:
+    def _setup_item(self) -> Item | None:
+        """Returns an item if the topic is not read yet, differs in partitions, or is copied anew."""
         if self.source is None or self.configs is None or not self.is_recorded:
             return passing("the link has not read the source yet")
         if len(self.source.partitions) != len(self.partitions):
@@ -227,7 +261,8 @@ class TopicCopy:
             )
         return None
 
-    def _unsettled(self) -> Item | None:
+    def _records_item(self) -> Item | None:
+        """Returns the first reason why the copy's records are not final, or None if they are."""
         for partition in self.partitions:
             number, seen = partition.where.partition, partition.seen
             if (cause := partition.listing.cause or partition.copying.cause) or seen is None:

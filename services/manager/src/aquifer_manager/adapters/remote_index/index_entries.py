@@ -1,4 +1,8 @@
-"""Validation and overlap checks of remote log index entries."""
+"""Validation and overlap checks for the entries of a remote log index.
+
+An entry has a fixed size, and describes one chunk of a remote segment. `log` is the content of a
+remote log index, and a position is a byte position in it.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -44,7 +48,10 @@ def clipped(entries: Sequence[RemoteLogIndexEntry], last_offset: int) -> list[Re
 
 
 def first_reaching(log: bytes, position: int, offset: int) -> int:
-    """Steps back from a position to the first entry that reaches an offset; segments may overlap."""
+    """Returns the position of the first entry that ends at `offset` or later.
+
+    It steps back from `position`, because the entries of successive segments may overlap.
+    """
     while position > 0:
         before = position - REMOTE_LOG_INDEX_ENTRY_BYTES
         _, entry = next(decode_entries(log, before))

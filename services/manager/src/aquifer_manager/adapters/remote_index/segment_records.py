@@ -55,22 +55,22 @@ def encode_record(
 
 
 def record_heads(data: Buffer, position: int = 0) -> Iterator[RecordHead]:
-    """Every complete record; CRCs are not checked.
+    """Yields the head of every complete record from `position` on, without checking CRCs.
 
     Raises:
-        CorruptIndexError: a length is impossible.
+        CorruptIndexError: A record's length is too small to be valid.
     """
     size_bytes = len(data)
     while position + _HEAD_BYTES <= size_bytes:
         length, _ = _FRAME.unpack_from(data, position)
-        following = position + _LENGTH_BYTES + length
-        if following < position + _HEAD_BYTES:
+        next_position = position + _LENGTH_BYTES + length
+        if next_position < position + _HEAD_BYTES:
             raise CorruptIndexError(f"remote segments: record at position {position} is damaged")
-        if following > size_bytes:
+        if next_position > size_bytes:
             return
         _, first, last, end, flags = _BODY.unpack_from(data, position + _FRAME.size)
-        yield RecordHead(position, following, first, last, end, bool(flags))
-        position = following
+        yield RecordHead(position, next_position, first, last, end, bool(flags))
+        position = next_position
 
 
 def decode_record(data: Buffer, head: RecordHead) -> RemoteLogSegmentMetadata:

@@ -34,6 +34,7 @@ class IndexStore:
         self._rotate_ms = rotate_ms
 
     def __enter__(self) -> Self:
+        """Locks the first index directory that no other manager holds, and uses it from here on."""
         shared = self._directory.parent
         shared.mkdir(parents=True, exist_ok=True)
         for number in itertools.count():
@@ -53,6 +54,7 @@ class IndexStore:
             self._lock.close()
 
     def open(self, tip: TopicIdPartition) -> IndexDirectory:
+        """Opens a partition's index. A corrupt index is deleted, and an empty one is returned."""
         path = self._directory / _name(tip)
         try:
             return IndexDirectory.open(
@@ -69,6 +71,10 @@ class IndexStore:
             shutil.rmtree(path)
 
     def delete_unused(self, used: Collection[TopicIdPartition], unused_for_s: float) -> int:
+        """Deletes the indexes outside `used` that were not written for `unused_for_s`.
+
+        Returns how many it has deleted.
+        """
         if not is_dir(self._directory):
             return 0
         names = {_name(tip) for tip in used}
