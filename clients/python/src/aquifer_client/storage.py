@@ -54,24 +54,29 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
     async def copy_log_segment_data(
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
     ) -> CopyResult:
-        """See `RemoteStorageManager`. Bytes are read from the source no faster than the service takes them."""
+        """Uploads a segment's log and indexes to the storage service, and returns the result.
+
+        A small segment is sent as one message, and any other as a stream. Bytes are read from the
+        source no faster than the service takes them.
+        """
         deadline_s = self._connection.config.stream_deadline_s
         copy = self._storage.copy_log_segment_data.encoded_by(encode_copy_message)
         upload = copy.within(deadline_s).routed_by(_affinity(metadata))
         async with aclosing(copy_messages(metadata, data)) as messages:
 
-            async def after(first: Sequence[CopyMessage]) -> AsyncIterator[CopyMessage]:
+            async def followed_by_rest(first: Sequence[CopyMessage]) -> AsyncIterator[CopyMessage]:
                 for message in first:
                     yield message
                 async for message in messages:
                     yield message
 
-            read = await read_if_small(data, messages, deadline_s)
-            # A log that is longer than declared was read only in part, and the stream gets the
-            # service's error for that.
-            is_complete = bool(read) and not isinstance(read[-1], WireChunk)
-            first = [whole_copy(read)] if is_complete else read
-            return storage_convert.copy_result_from_pb(await upload.send(after(first)))
+            already_read = await read_if_small(data, messages, deadline_s)
+            # A copy that was read completely ends with its finish message, not with a chunk. A log
+            # that is longer than declared was read only in part; it is streamed, and the service
+            # refuses it.
+            is_complete = bool(already_read) and not isinstance(already_read[-1], WireChunk)
+            first = [whole_copy(already_read)] if is_complete else already_read
+            return storage_convert.copy_result_from_pb(await upload.send(followed_by_rest(first)))
 
     async def fetch_log_segment(
         self,
@@ -129,6 +134,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
     async def delete_remains(
         self, topic_id_partition: TopicIdPartition, *, superseded: bool = False
     ) -> None:
+        """Has the service delete the objects that a partition has left in the store."""
         request = pb.DeleteRemainsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), superseded=superseded
         )
@@ -141,7 +147,9 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         start_position: int = 0,
         end_position: int | None = None,
     ) -> int:
-        """Loads a byte range into the service's caches, from its start and as far as it fits. Idempotent.
+        """Loads a byte range of a segment into the service's caches. Idempotent.
+
+        If the range does not fit, only its beginning is loaded.
 
         Returns:
             Bytes of the log that are cached now.
@@ -215,7 +223,11 @@ def _pieces[Request, Response](
     metadata: RemoteLogSegmentMetadata,
     start_position: int | None,
 ) -> AsyncGenerator[bytes | memoryview]:
-    """Yields the checked bytes of a stream of large messages."""
+    """Sends a fetch request to the segment's replica, and yields the bytes of each response.
+
+    Each response's CRC and position are checked. The first must begin at `start_position`, unless
+    that is None.
+    """
     pieces = fetch.decoded_by(decode_piece).routed_by(_affinity(metadata)).send(request)
     return checked_pieces(pieces, str(metadata.segment_id.id), start_position)
 

@@ -26,8 +26,9 @@ class TieredRanges:
         return dict(zip(partitions, await self._metadata.source_ranges(partitions), strict=True))
 
     async def changed(self) -> Sequence[tuple[KafkaUuid, int]] | None:
-        """Names the partitions whose range may have changed since the last call, by topic id and
-        number. None stands for all.
+        """Returns the topic id and number of each partition whose range may have changed since the last call.
+
+        None means that any partition may have changed.
         """
         self._cursor, changed = await self._metadata.source_changes(self._cursor)
         return changed

@@ -125,7 +125,10 @@ class ServiceClient:
         requests: AsyncIterable[Request],
         options: CallOptions,
     ) -> Response:
-        """Sends a stream of requests, and returns the response. See `call_upload`."""
+        """Sends a stream of requests, and returns the response.
+
+        The requests can be read only once, so the call is retried only until a server is connected.
+        """
         response: Response = await call_upload(
             self._callable("stream_unary", method),
             requests,
@@ -137,7 +140,10 @@ class ServiceClient:
     async def send_on_stream[Request, Response](
         self, method: Method[Request, Response], request: Request, deadline_s: float
     ) -> Response | None:
-        """Exchanges a request for a response on a stream that stays open. See `call_on_stream`."""
+        """Sends a request on a stream that stays open for later calls, and returns its response.
+
+        Returns None if the stream ends without a response. The request may then have taken effect.
+        """
         return await call_on_stream(
             self._callable("stream_stream", method), request, deadline_s=deadline_s
         )
@@ -150,6 +156,10 @@ class ServiceClient:
         return self._deadline_s if options.deadline_s is None else options.deadline_s
 
     def _callable[Request, Response](self, shape: _Shape, method: Method[Request, Response]) -> Any:
+        """Returns gRPC's callable for a method, which is created at the first use and then cached.
+
+        `shape` is the name of the channel's method that creates it.
+        """
         if (bound := self._callables.get((shape, method))) is None:
             bound = getattr(self.channel, shape)(
                 method.path,
@@ -266,7 +276,8 @@ class Rpc[Call]:
     """The declaration of an RPC, as an attribute of a client's class.
 
     The attribute's name selects the RPC: `run_task` is `RunTask` in the .proto file of the
-    response. It begins with an underscore if callers use an operation of the client instead.
+    response. The name begins with an underscore if callers should use a method of the client
+    that wraps the RPC.
     """
 
     def __init__(self, response: type[Message], bind: Callable[[ServiceClient, str], Call]) -> None:
@@ -296,7 +307,12 @@ def unary[**Fields, Request: Message, Response: Message](
     retry: bool = True,
     awaits_connection: bool = False,
 ) -> Rpc[Unary[Fields, Request, Response]]:
-    """Declares an RPC with one response. `CallOptions` describes the options."""
+    """Declares an RPC with one response.
+
+    Args:
+        retry: Whether UNAVAILABLE and RESOURCE_EXHAUSTED are retried.
+        awaits_connection: Whether a call first waits up to 3 s for a connection.
+    """
     options = CallOptions(retry=retry, awaits_connection=awaits_connection)
     return Rpc(
         response, lambda client, path: Unary(client, _method(path, response), options, request)

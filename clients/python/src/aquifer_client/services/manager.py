@@ -139,6 +139,7 @@ class ManagerServiceClient(ServiceClient):
             local_log_start_offset=read.local_log_start_offset,
         ) as responses:
             async for response in responses:
+                # The decoder returns the bytes of a large message directly, without a protobuf object.
                 if isinstance(response, memoryview):
                     yield response
                 elif response.WhichOneof("message") == "plan":
@@ -155,10 +156,12 @@ class ManagerServiceClient(ServiceClient):
         reach_bytes: int = 0,
         fresh: bool = False,
     ) -> FetchPlan:
-        """Asks for the plan of a read without its records.
+        """Returns the plan of a read, which says where its records are, without the records themselves.
 
-        `reach_bytes` is how much a reusable plan should cover, or 0 for a plan that is used once.
-        `fresh` bypasses the manager's caches, because an earlier plan named a missing segment.
+        Args:
+            reach_bytes: How many bytes a reusable plan should cover, or 0 for a plan that is used
+                once.
+            fresh: Bypasses the manager's caches, because an earlier plan named a missing segment.
 
         Raises:
             OffsetOutOfRangeError, RemoteResourceNotFoundError, QuotaExceededError.

@@ -70,7 +70,7 @@ class Configs(NamedTuple):
     """The explicitly set configs of a topic or broker.
 
     Attributes:
-        omitted: How many more the response had no room for.
+        omitted: The number of further configs for which the response had no room.
         topic_defaults: In the description of a broker, the topic defaults in its file; None if its
             registration has none. For the empty name, they are the defaults of new topics.
     """
@@ -102,10 +102,13 @@ class MetadataServiceClient(MetadataRpcs):
         deadline_s: float | None = None,
         on_part: Callable[[], None] | None = None,
     ) -> AsyncGenerator[pb.WatchClusterMetadataResponse]:
-        """Yields the changes after a version, each in one piece. Closing the generator ends the watch.
+        """Yields the changes of the cluster metadata after a version. Closing the generator ends the watch.
 
-        `with_hidden` adds the topics in the trash. `on_part` is called for each message that does
-        not end its change.
+        A change that the service sends in several messages is joined into one.
+
+        Args:
+            with_hidden: Include the topics in the trash.
+            on_part: Called for each message that is not the last of its change.
         """
         request = watch_request(from_version, with_hidden=with_hidden)
         return whole_changes(self._watch_cluster_metadata.within(deadline_s).send(request), on_part)
@@ -113,7 +116,10 @@ class MetadataServiceClient(MetadataRpcs):
     async def snapshot_message(
         self, *, with_hidden: bool = False
     ) -> pb.WatchClusterMetadataResponse:
-        """Reads the state of the cluster without converting it, because 100,000 partitions take a second."""
+        """Returns the state of the cluster as a protobuf message.
+
+        It is left unconverted, because converting 100,000 partitions takes a second.
+        """
         async with aclosing(self.cluster_changes(with_hidden=with_hidden)) as changes:
             async for change in changes:
                 if change.HasField("snapshot"):
@@ -129,8 +135,8 @@ class MetadataServiceClient(MetadataRpcs):
     ) -> list[TopicResult]:
         """Creates topics, and returns one result for each. It is not idempotent, and so not retried.
 
-        `unchecked_id` is the id to reuse for the first topic, as a user typed it; the service
-        checks it.
+        `unchecked_id` is a topic id that the first topic should reuse. It is passed on as the user
+        typed it, and the service validates it.
         """
         messages = list(map(new_topic_to_pb, topics))
         if unchecked_id is not None:
@@ -175,7 +181,10 @@ class MetadataServiceClient(MetadataRpcs):
         return Configs(dict(response.configs), response.omitted_configs)
 
     async def describe_configs(self, resource: ConfigResource, name: str) -> Configs:
-        """Reads the configs of a resource that is named as in `alter_configs`."""
+        """Returns the explicitly set configs of a topic or broker.
+
+        `name` is a topic's name or a broker's id. An empty name stands for all brokers.
+        """
         response = await self._describe_configs(
             resource_type=pb.ConfigResourceType.ValueType(resource),
             resource_name=name,
@@ -213,7 +222,11 @@ class MetadataServiceClient(MetadataRpcs):
         parts: Iterable[RestoreClusterRequest],
         deadline_s: float,
     ) -> RestoreClusterResponse:
-        """Uploads the options of a restore, and then the parts of a manifest and the hand-overs."""
+        """Restores the cluster's metadata with one streamed call, and returns the response.
+
+        The stream has the `options` first, and then `parts`: the pieces of a cluster manifest and
+        the hand-overs.
+        """
 
         async def requests() -> AsyncIterator[RestoreClusterRequest]:
             yield options
@@ -245,11 +258,11 @@ class MetadataServiceClient(MetadataRpcs):
     ) -> list[GroupOffset]:
         """Reads a group's offsets in some partitions, or in all if none is named."""
 
-        async def read(named: Sequence[pb.TopicPartition]) -> list[pb.GroupOffset]:
+        async def read(some_partitions: Sequence[pb.TopicPartition]) -> list[pb.GroupOffset]:
             return await read_pages(
                 lambda last: self.fetch_offsets(
                     group_id=group_id,
-                    partitions=named,
+                    partitions=some_partitions,
                     page_size=PAGE_SIZE,
                     after=last and pb.TopicPartition(topic=last.topic, partition=last.partition),
                 ),
@@ -258,6 +271,7 @@ class MetadataServiceClient(MetadataRpcs):
 
         wanted = partitions_to_pb(partitions)
         offsets: list[GroupOffset] = []
+        # With no partition named, one request with an empty list asks for all.
         for start in range(0, len(wanted) or 1, PAGE_SIZE):
             offsets += map(group_offset_from_pb, await read(wanted[start : start + PAGE_SIZE]))
         return offsets
@@ -282,12 +296,12 @@ class MetadataServiceClient(MetadataRpcs):
         await self._declare_log_starts(
             starts=[
                 audit_pb.LogStart(
-                    topic_id=str(where.topic_id),
-                    partition=where.partition,
+                    topic_id=str(tip.topic_id),
+                    partition=tip.partition,
                     offset=offset,
                     is_untiered=is_untiered,
                 )
-                for where, offset, is_untiered in starts
+                for tip, offset, is_untiered in starts
             ]
         )
 
@@ -303,12 +317,12 @@ class MetadataServiceClient(MetadataRpcs):
     async def source_ranges(
         self, partitions: Iterable[TopicIdPartition], *, retry: bool = True
     ) -> list[SourceRange]:
-        """Reads the offsets that the segments of each partition hold."""
+        """Returns, in order, the range of offsets that the remote segments of each partition hold."""
         ranges: list[SourceRange] = []
         for page in batched(partitions, SOURCE_RANGES.most, strict=False):
             response = await self.describe_source_ranges.retrying(retry)(
-                topic_ids=[str(where.topic_id) for where in page],
-                partitions=[where.partition for where in page],
+                topic_ids=[str(tip.topic_id) for tip in page],
+                partitions=[tip.partition for tip in page],
             )
             ranges += map(source_range_from_pb, response.ranges)
         return ranges
@@ -331,11 +345,11 @@ class MetadataServiceClient(MetadataRpcs):
         Raises:
             OffsetOutOfRangeError: The history does not reach back to `at_ms`.
         """
-        where = convert.tip_to_pb(partition)
+        tip = convert.tip_to_pb(partition)
         listing = (
-            self.list_remote_log_segments.open(topic_id_partition=where)
+            self.list_remote_log_segments.open(topic_id_partition=tip)
             if at_ms is None
-            else self.list_remote_log_segments_at.open(topic_id_partition=where, timestamp_ms=at_ms)
+            else self.list_remote_log_segments_at.open(topic_id_partition=tip, timestamp_ms=at_ms)
         )
         async with listing as pages:
             return [
@@ -358,9 +372,9 @@ class MetadataServiceClient(MetadataRpcs):
         return (await self.record_segment_deletions.send(request)).is_recorded
 
     async def remote_partitions(self, topic: str) -> dict[TopicIdPartition, bool]:
-        """Tells for each tiered partition of any cluster whether it has segments.
+        """Returns, for each tiered partition of any cluster, whether it has segments.
 
-        It lists those of the topics with a name, or of all if the name is empty.
+        It covers the topics named `topic`, or all topics if that is empty.
         """
         rows = await self.list_remote_partitions(topic=topic)
         return {convert.tip_from_pb(row.partition): row.has_segments for row in rows}

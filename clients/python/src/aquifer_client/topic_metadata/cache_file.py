@@ -1,4 +1,7 @@
-"""The SQLite file behind the cache. It is derived data: on any doubt it is discarded."""
+"""The SQLite file that caches the segment metadata read from the metadata topic.
+
+It is derived data, so it is discarded on any doubt.
+"""
 
 import asyncio
 import sqlite3
@@ -26,9 +29,10 @@ _PRAGMAS: Final = (
 
 
 class CacheFile:
-    """Runs transactions in one thread, opening the file on first use.
+    """Runs SQLite transactions in one thread, and opens the file on first use.
 
-    A clean shutdown records the file's size and time beside it. Only a start without that record scans the file.
+    A clean shutdown writes a *shutdown record* beside the file, with the file's size and
+    modification time. Only a start without that record checks the file's integrity.
     """
 
     def __init__(self, path: Path | None) -> None:
@@ -61,8 +65,13 @@ class CacheFile:
             raise not_ready("its local cache is being rebuilt") from error
 
     def _open(self, topic_id: str) -> sqlite3.Connection:
+        """Returns the connection, opening and checking the file on first use.
+
+        Raises `sqlite3.DatabaseError` if the file is damaged, has another format, or caches another
+        metadata topic than `topic_id`.
+        """
         if self._database is None:
-            # Fingerprinted first, since opening may touch the file.
+            # The shutdown record is checked first, since opening may change the file's time.
             was_clean = self._take_shutdown_record()
             self._database = database = sqlite3.connect(self._path or "", timeout=0)
             database.executescript(_PRAGMAS)
@@ -84,6 +93,10 @@ class CacheFile:
         return self._database
 
     def _take_shutdown_record(self) -> bool:
+        """Deletes the shutdown record, and returns whether there was one.
+
+        Raises `sqlite3.DatabaseError` if the file has changed since the record was written.
+        """
         if self._path is None:
             return False
         record = Path(f"{self._path}-clean")
@@ -97,13 +110,18 @@ class CacheFile:
         return True
 
     def _discard(self, error: Exception) -> None:
+        """Closes the cache after an error, so that the next transaction starts with an empty one.
+
+        A file with bad content is deleted, and its path is used again. If the path itself is
+        unusable (locked, full, read-only or failing), the cache moves to a temporary file.
+        """
         if self._database is not None:
             self._database.close()
         path, self._database, self._path = self._path, None, None
-        is_unusable = isinstance(error, OSError) or getattr(
+        is_path_unusable = isinstance(error, OSError) or getattr(
             error, "sqlite_errorname", ""
         ).startswith(_UNUSABLE)
-        if path is not None and not is_unusable:
+        if path is not None and not is_path_unusable:
             with suppress(OSError):
                 for suffix in ("-wal", ""):
                     Path(f"{path}{suffix}").unlink(missing_ok=True)
