@@ -1,4 +1,10 @@
-"""Assembles the service from its concrete adapters."""
+"""Assembles the metadata service from its concrete adapters.
+
+Each `_serve_*` function adds gRPC services to the server and returns the background loops that they
+need, for the caller to start. `signal` tells the stores when the database has changed. A `Fates`
+records the grace periods of deleted records, and `manifests` lets a request wait until its change
+is in a cluster manifest in the bucket.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -197,7 +203,11 @@ async def migrate_only(settings: MetadataSettings, revision: str = "head") -> No
 
 @asynccontextmanager
 async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer]:
-    """Starts the whole service and yields its server."""
+    """Starts the metadata service and yields its gRPC server. Leaving the context stops the service.
+
+    It prepares the database, adds the gRPC services, starts their background loops, and only then
+    begins to serve.
+    """
     options = database_options(settings)
     if settings.database.auto_migrate:
         await migrate(options)
@@ -263,7 +273,8 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         ):
             await stack.enter_async_context(loop)
         await epochs.set_epoch_length(database, settings.cluster.wal_epoch_ms)
-        await epochs.tick(database, signal)  # a restored backup's floor must not be served
+        # Tick before serving, because the WAL floor of a restored backup must not be served.
+        await epochs.tick(database, signal)
         journal = SqlJournalStore(database, detector, durability)
         for loop in _serve_diskless(settings, server, database, signal, journal):
             await stack.enter_async_context(loop)
@@ -289,6 +300,7 @@ def database_options(settings: MetadataSettings) -> DatabaseOptions:
 
 
 def _watch_refusal(server: GrpcServer) -> str:
+    """Returns why segment watches were refused in the last seconds; empty if none were."""
     return next(filter(None, map(server.stream_refusal, _SEGMENT_WATCHES)), "")
 
 
@@ -321,6 +333,7 @@ def _cluster_stores(
     signal: ChangeSignal,
     manifests: AwaitedManifests,
 ) -> ClusterStores:
+    """Builds the PostgreSQL stores behind `ClusterMetadataService`."""
     cluster = settings.cluster
     return ClusterStores(
         brokers=SqlBrokerStore(
@@ -357,6 +370,7 @@ def _cluster_stores(
 def _remote_log_manager(
     settings: MetadataSettings, database: Database, signal: ChangeSignal
 ) -> PostgresRemoteLogMetadataManager:
+    """Builds the PostgreSQL store of remote segments' metadata, which implements Kafka's RLMM."""
     remote_log = settings.remote_log
     return PostgresRemoteLogMetadataManager(
         database,
@@ -389,6 +403,11 @@ def _trash_policy(settings: MetadataSettings) -> TrashPolicy:
 def _serve_trash(
     settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
 ) -> SupervisedLoop:
+    """Adds the trash service, and returns the loop that looks after deleted topics.
+
+    The loop releases the topics whose grace period has ended. It also turns the trashed topics that
+    a rebuild has only saved into hidden topics, which brokers host.
+    """
     policy, clock, defaults = _trash_policy(settings), SystemClock(), _topic_defaults(settings)
     store = SqlTrashStore(
         database, signal, policy, clock=clock, trace_id=current_trace_id, defaults=defaults
@@ -402,16 +421,17 @@ def _serve_trash(
     servicer = TrashServicer(store, reservations, kept_starts, requests, clock)
     server.add(add_TrashServiceServicer_to_server, servicer)
 
-    async def tend() -> None:
+    async def maintain_trash() -> None:
         await store.release_due()
         await store.hide_saved()
 
-    return SupervisedLoop("release of deleted topics", tend, interval_s=5.0)
+    return SupervisedLoop("release of deleted topics", maintain_trash, interval_s=5.0)
 
 
 def _serve_conversions(
     server: GrpcServer, database: Database, signal: ChangeSignal
 ) -> SupervisedLoop:
+    """Adds the conversion service, and returns the loop that drives conversions."""
     driver = ConversionDriver(database, signal)
     servicer = ConversionServicer(SqlConversionStore(database), driver.wake)
     server.add(add_ConversionServiceServicer_to_server, servicer)
@@ -421,6 +441,7 @@ def _serve_conversions(
 def _serve_links(
     settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
 ) -> SupervisedLoop:
+    """Adds the link service, and returns the loop that records the links' findings."""
     topics, defaults = _topic_store(settings, database, signal), _topic_defaults(settings)
     servicer = LinkServicer(
         SqlLinkStore(
@@ -441,12 +462,12 @@ def _serve_reports(
     fates: Fates,
 ) -> list[SupervisedLoop]:
     """Adds the services for Apache Kafka, read replicas and the roster, and returns their loops."""
-    source, own = (
+    replica_source, read_replica = (
         SqlReadReplicaSource(database),
         ReadReplicaServicer(SqlReadReplicaStore(database, signal)),
     )
-    server.add(add_ReplicaSourceServiceServicer_to_server, ReplicaSourceServicer(source))
-    server.add(add_ReadReplicaServiceServicer_to_server, own)
+    server.add(add_ReplicaSourceServiceServicer_to_server, ReplicaSourceServicer(replica_source))
+    server.add(add_ReadReplicaServiceServicer_to_server, read_replica)
     clusters = SqlKafkaClusters(database, fates)
     kafka = KafkaClusterServicer(clusters)
     server.add(add_KafkaClusterServiceServicer_to_server, kafka)
@@ -458,7 +479,7 @@ def _serve_reports(
     return [
         SupervisedLoop("roster", roster.survey, interval_s=STORE_INTERVAL_S, backoff_max_s=2.0),
         SupervisedLoop("Kafka health", gauges.record, interval_s=10.0),
-        SupervisedLoop("replica health", own.record_findings, interval_s=10.0),
+        SupervisedLoop("replica health", read_replica.record_findings, interval_s=10.0),
     ]
 
 
@@ -524,33 +545,38 @@ def _serve_cluster(
 def _serve_remote_logs(
     settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
 ) -> list[SupervisedLoop]:
-    """Adds the services for segment metadata, and returns their loops."""
-    store = RemoteStoreServicer(
+    """Adds the services for the metadata of remote segments, and returns their loops."""
+    store_servicer = RemoteStoreServicer(
         SqlRemoteStore(database, SystemClock()), SqlJournalInspection(database)
     )
-    server.add(add_RemoteStoreServiceServicer_to_server, store)
-    topic = SqlMetadataTopicStore(database, signal, _topic_defaults(settings), SystemClock())
-    server.add(add_MetadataTopicServiceServicer_to_server, MetadataTopicServicer(topic))
-    manager = _remote_log_manager(settings, database, signal)
-    segments = RemoteLogHistoryServicer(
-        manager, manager.past, topic.ownership, summaries=manager, pauses=manager
+    server.add(add_RemoteStoreServiceServicer_to_server, store_servicer)
+    metadata_topic = SqlMetadataTopicStore(
+        database, signal, _topic_defaults(settings), SystemClock()
     )
-    segments.on_partly_deleted = _fates(settings, database).copy_begins_below
-    server.add(add_RemoteLogMetadataServiceServicer_to_server, segments)
-    watch = SegmentWatchServicer(manager.watches, topic.ownership)
-    server.add(add_SegmentWatchServiceServicer_to_server, watch)
+    server.add(add_MetadataTopicServiceServicer_to_server, MetadataTopicServicer(metadata_topic))
+    manager = _remote_log_manager(settings, database, signal)
+    segment_servicer = RemoteLogHistoryServicer(
+        manager, manager.past, metadata_topic.ownership, summaries=manager, pauses=manager
+    )
+    segment_servicer.on_partly_deleted = _fates(settings, database).copy_begins_below
+    server.add(add_RemoteLogMetadataServiceServicer_to_server, segment_servicer)
+    watch_servicer = SegmentWatchServicer(manager.watches, metadata_topic.ownership)
+    server.add(add_SegmentWatchServiceServicer_to_server, watch_servicer)
     server.add(add_SegmentReplacementServiceServicer_to_server, SegmentReplacementServicer(manager))
     # Segments that retention deleted just before their topic stay in the trash for the grace period.
     kept_ms = max(settings.remote_log.history_days * _DAY_MS, _trash_policy(settings).grace_ms or 0)
-    forgetting = TopicForgetting(database, signal, SystemClock(), kept_ms=kept_ms)
+    topic_forgetting = TopicForgetting(database, signal, SystemClock(), kept_ms=kept_ms)
 
     async def prune() -> None:
         await manager.pruning.prune()
-        await forgetting.forget()
+        await topic_forgetting.forget()
 
     return [
         SupervisedLoop(
-            "metadata back end", topic.ownership.refresh_if_used, interval_s=1.0, backoff_max_s=2.0
+            "metadata back end",
+            metadata_topic.ownership.refresh_if_used,
+            interval_s=1.0,
+            backoff_max_s=2.0,
         ),
         SupervisedLoop(
             "forgetting of deleted partitions",
@@ -575,16 +601,25 @@ def _serve_diskless(
     catalog = SqlWalCatalog(database)
     wal = WalMetadataServicer(catalog, SqlJournalInspection(database))
     server.add(add_WalMetadataServiceServicer_to_server, wal)
-    loop = partial(SupervisedLoop, interval_s=settings.cluster.wal_epoch_ms / 1000 / 4)
+    loop_four_times_per_epoch = partial(
+        SupervisedLoop, interval_s=settings.cluster.wal_epoch_ms / 1000 / 4
+    )
     return [
-        loop("WAL epoch", partial(epochs.tick, database, signal)),
-        loop("WAL pins of deleted topics", catalog.release_deleted_topics),
-        loop("WAL pins of converted topics", catalog.release_converted_topics),
-        loop("release of coordinated logs", LogRelease(database, SystemClock()).run),
+        loop_four_times_per_epoch("WAL epoch", partial(epochs.tick, database, signal)),
+        loop_four_times_per_epoch("WAL pins of deleted topics", catalog.release_deleted_topics),
+        loop_four_times_per_epoch("WAL pins of converted topics", catalog.release_converted_topics),
+        loop_four_times_per_epoch(
+            "release of coordinated logs", LogRelease(database, SystemClock()).run
+        ),
     ]
 
 
 def _lease_loop(settings: MetadataSettings, brokers: BrokerStore) -> SupervisedLoop:
+    """Returns the loop that expires overdue broker leases.
+
+    The guard postpones expiry after a pause of this service or its database, during which brokers
+    could not renew their leases.
+    """
     guard = LeaseExpiryGuard(
         SystemClock(),
         lease_ms=settings.cluster.broker_lease_ms,
@@ -593,19 +628,25 @@ def _lease_loop(settings: MetadataSettings, brokers: BrokerStore) -> SupervisedL
 
     async def check_leases() -> None:
         try:
-            checked_s, remaining_s, has_overdue = await brokers.check_leases()
+            checked_s, next_expiry_in_s, has_overdue = await brokers.check_leases()
             if not guard.may_expire(checked_s):
                 return
-            # The service may pause from here on, and leases that end meanwhile could not be renewed.
-            gone = await brokers.expire_leases(checked_s) if has_overdue else ()
+            # Only leases that had ended at `checked_s` expire. This service may pause after the
+            # check, and brokers could not renew the leases that end during such a pause.
+            expired_ids = await brokers.expire_leases(checked_s) if has_overdue else ()
         except BaseException:
             guard.interrupted()
             raise
-        if gone:
-            logger.warning("broker_leases_expired", broker_ids=list(gone))
+        if expired_ids:
+            logger.warning("broker_leases_expired", broker_ids=list(expired_ids))
         # Failover should not wait for the next regular check.
-        if remaining_s is not None and remaining_s < settings.cluster.lease_check_interval_s:
-            asyncio.get_running_loop().call_later(max(remaining_s, _MIN_LEASE_CHECK_S), loop.wake)
+        if (
+            next_expiry_in_s is not None
+            and next_expiry_in_s < settings.cluster.lease_check_interval_s
+        ):
+            asyncio.get_running_loop().call_later(
+                max(next_expiry_in_s, _MIN_LEASE_CHECK_S), loop.wake
+            )
 
     loop = SupervisedLoop(
         "lease expiry",

@@ -1,8 +1,11 @@
 """Decides when the cluster adopts a new default for a config that deletes records.
 
-All registered brokers must have the new value. That is not enough, because the stateless brokers
-that had the old one leave no registration behind when they crash or restart: the change must also
-be harmless, or deliberate.
+All registered brokers must have the new value. That is not enough, because stateless brokers with
+the old value leave no registration behind when they crash or restart. So the change must also be
+harmless or deliberate. Until the cluster adopts a value, its default carries a *dispute*: a text
+that says how the values differ.
+
+A broker *states* a default if it sets the default explicitly, in its file or by a dynamic config.
 """
 
 from collections import defaultdict
@@ -34,7 +37,7 @@ class Trigger:
 
 
 def values_of(key: str, brokers: BrokerDefaults) -> dict[int, str]:
-    """Each broker's default of a topic config."""
+    """Returns each broker's default of the topic config `key` as text, by broker id."""
     built_in = TOPIC_DEFINITIONS[key].default
     return {
         broker_id: default_text(stated.get(key, built_in))
@@ -43,7 +46,10 @@ def values_of(key: str, brokers: BrokerDefaults) -> dict[int, str]:
 
 
 def edited_keys(before: BrokerDefaults, after: BrokerDefaults) -> list[str]:
-    """Returns the keys whose value has changed on a broker that is in both."""
+    """Returns the record-deleting configs whose stated default has changed on any broker.
+
+    Only the brokers that are in both `before` and `after` are compared.
+    """
     return [
         key
         for key in DELETING_KEYS
@@ -62,34 +68,50 @@ def agree(
     *,
     is_relied_on: bool,
 ) -> ClusterDefault | None:
-    """Returns the cluster's new default for a key; None until a broker has reported one."""
+    """Returns the cluster's new default for `key`; None until a broker has reported a value.
+
+    While the brokers differ, the current default stays; a cluster without one takes the value that
+    deletes least. A value that all brokers share is adopted if the change is deliberate, affects no
+    topic, or deletes nothing that the current default keeps.
+
+    Args:
+        key: The topic config.
+        current: The cluster's default so far, if it has one.
+        brokers: The defaults of the registered brokers.
+        trigger: Why the defaults are compared.
+        is_relied_on: The cluster's default of `key` decides what some topic deletes.
+    """
     if not (values := values_of(key, brokers)):
+        # Without brokers, the current value stays and its dispute is dropped.
         return current and ClusterDefault(key=key, value=current.value)
     distinct = sorted(set(values.values()))
     safest = next(
         (value for value in distinct if all(_keeps_all(key, value, other) for other in distinct)),
         distinct[0],
     )
-    agreed = safest if current is None else current.value
+    value_in_force = safest if current is None else current.value
     if len(distinct) > 1:
-        return ClusterDefault(key=key, value=agreed, dispute=_described(values))
-    # A file that merely omits the setting may come from a template.
-    is_stated = all(key in stated for stated in brokers.stated.values())
+        return ClusterDefault(key=key, value=value_in_force, dispute=_described(values))
+    # Omitting the setting does not count as deliberate: the broker's file may come from a template.
+    is_stated_by_all = all(key in stated for stated in brokers.stated.values())
     is_deliberate = (
-        key in trigger.edited or key in brokers.shared or (is_stated and trigger.has_waited)
+        key in trigger.edited or key in brokers.shared or (is_stated_by_all and trigger.has_waited)
     )
-    if is_deliberate or not is_relied_on or _keeps_all(key, safest, agreed):
+    if is_deliberate or not is_relied_on or _keeps_all(key, safest, value_in_force):
         return ClusterDefault(key=key, value=safest)
     return ClusterDefault(
         key=key,
-        value=agreed,
-        dispute=f"{_described(values)}, but {agreed or 'none'} on brokers that have left",
-        is_changing=is_stated and trigger.is_awaited,
+        value=value_in_force,
+        dispute=f"{_described(values)}, but {value_in_force or 'none'} on brokers that have left",
+        is_changing=is_stated_by_all and trigger.is_awaited,
     )
 
 
 def _keeps_all(key: str, value: str, other: str) -> bool:
-    """Whether a value deletes nothing that the other keeps."""
+    """Returns whether `value` of the config `key` deletes nothing that `other` keeps.
+
+    Except for `cleanup.policy`, the values are limits, and -1 means unlimited.
+    """
     if key == "cleanup.policy":
         return set(value.split(",")) <= {"", *other.split(",")}
     if value in (other, "-1"):
@@ -98,13 +120,14 @@ def _keeps_all(key: str, value: str, other: str) -> bool:
 
 
 def _described(values: Mapping[int, str]) -> str:
-    holders = defaultdict(list)
+    """Says which brokers have which value, as in "1000 on brokers 1, 2 and 5 on broker 3"."""
+    brokers_by_value = defaultdict(list)
     for broker_id, value in values.items():
-        holders[value].append(str(broker_id))
+        brokers_by_value[value].append(str(broker_id))
     return " and ".join(
         (
             f"{value or 'none'} on broker{'s' if len(ids) > 1 else ''} "
             f"{', '.join(ids[:_NAMED_BROKERS])}{' and others' if len(ids) > _NAMED_BROKERS else ''}"
         )
-        for value, ids in holders.items()
+        for value, ids in brokers_by_value.items()
     )

@@ -9,7 +9,16 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 
 class StoredOffsets(NamedTuple):
-    """The offsets of a partition that segments and the journal hold; see the message of this name."""
+    """The offsets of a partition that its segments and the journal hold.
+
+    The protobuf message of the same name describes the fields. End offsets are exclusive.
+
+    Attributes:
+        segment_runs: A flat list with the leader epoch, start offset and end offset of each run of
+            adjacent finished segments.
+        journal_runs: A flat list with the start offset and end offset of each run of adjacent
+            chunks of the journal.
+    """
 
     topic_id_partition: TopicIdPartition
     log_start_offset: int | None
@@ -31,7 +40,8 @@ class StoredBounds(NamedTuple):
 class DeclaredStart(NamedTuple):
     """An offset up to which a log's start is about to rise on purpose.
 
-    `is_untiered` is what the log was then, whatever it is now.
+    `is_untiered` says that the log was untiered when the rise was declared, even if it is tiered by
+    now.
     """
 
     topic_id: KafkaUuid
@@ -62,7 +72,7 @@ class FutureSegments(NamedTuple):
 class ChangedTopics(NamedTuple):
     """The topics that have changed since a cursor; see `ListChangedTopicsResponse`.
 
-    `topic_ids` is None if any may have.
+    `topic_ids` is None if any topic may have changed.
     """
 
     cursor: str
@@ -84,7 +94,7 @@ class AuditStore(Protocol):
     async def revise(
         self, topic_id: KafkaUuid, *, lost: Sequence[Gap], found: Sequence[Gap]
     ) -> None:
-        """Adds and removes gaps that are not accepted."""
+        """Adds the gaps in `lost` and removes those in `found`. Accepted gaps do not change."""
 
     async def accept(
         self, topic_id: KafkaUuid, gaps: Sequence[Gap], moved_partitions: Collection[int] = ()

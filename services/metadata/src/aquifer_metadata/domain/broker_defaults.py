@@ -38,19 +38,20 @@ class BrokerDefaults:
         self._static = static
         shared = dynamic.get("", {})
         self.stated = {
-            broker_id: _parsed(None, properties, shared, dynamic.get(str(broker_id), {}))
+            broker_id: _parse_defaults(None, properties, shared, dynamic.get(str(broker_id), {}))
             for broker_id, properties in sorted(static.items())
             if properties is not None
         }
         """The topic defaults that each broker sets explicitly, for the brokers that report their file."""
-        self.shared = _parsed(None, shared)
+        self.shared = _parse_defaults(None, shared)
         """The topic defaults that the cluster-wide dynamic config sets."""
-        # The first broker stands for all that have the same defaults.
-        self._defaults = {} if static else {"all brokers": _parsed(None, shared)}
+        # Each distinct set of defaults is kept once. Its key names the owner for error messages:
+        # the first broker that has this set.
+        self._defaults_by_owner = {} if static else {"all brokers": _parse_defaults(None, shared)}
         for broker_id, properties in sorted(static.items()):
-            defaults = _parsed(properties, shared, dynamic.get(str(broker_id), {}))
-            if defaults not in self._defaults.values():
-                self._defaults[f"broker {broker_id}"] = defaults
+            defaults = _parse_defaults(properties, shared, dynamic.get(str(broker_id), {}))
+            if defaults not in self._defaults_by_owner.values():
+                self._defaults_by_owner[f"broker {broker_id}"] = defaults
 
     def count_of(self, broker_id: int, key: str) -> int | None:
         """A number that a broker has registered, such as `num.partitions`; None if it sent no valid one."""
@@ -58,21 +59,23 @@ class BrokerDefaults:
         return int(text) if text.isdecimal() else None
 
     def check(self, configs: Mapping[str, str], before: Mapping[str, str] | None = None) -> None:
-        """Checks the sizes, and runs `check_topic_configs` as each broker would.
+        """Checks the sizes of a topic's configs, and validates them with each broker's defaults.
 
-        A conflict that the topic already has, because a default changed, does not block other changes.
+        `before` holds the topic's configs before the change, if it exists. A conflict that the
+        topic already has, because a default changed, does not block other changes.
 
         Raises:
-            InvalidConfigurationError: Names the broker if its defaults are the cause.
+            InvalidConfigurationError: The configs are invalid. The message names the broker if its
+                defaults are the cause.
         """
         check_config_sizes(configs, before)
         check_topic_configs(configs, before=before)
-        for owner, defaults in self._defaults.items():
-            conflict = _conflict(configs, defaults)
+        for owner, defaults in self._defaults_by_owner.items():
+            conflict = _find_conflict(configs, defaults)
             if conflict is None:
                 continue
-            known = None if before is None else _conflict(before, defaults)
-            if known is None or known.message != conflict.message:
+            existing_conflict = None if before is None else _find_conflict(before, defaults)
+            if existing_conflict is None or existing_conflict.message != conflict.message:
                 raise InvalidConfigurationError(
                     f"{conflict.message} (with the defaults of {owner})", metadata=conflict.metadata
                 )
@@ -80,33 +83,47 @@ class BrokerDefaults:
     def made_explicit(
         self, changes: Sequence[ConfigChange], before: Mapping[str, str]
     ) -> list[ConfigChange]:
-        """Prepends the default `cleanup.policy` to the changes, if they APPEND to or SUBTRACT from an unset one.
+        """Returns the changes, preceded by a SET of the default `cleanup.policy` if they need one.
+
+        An APPEND or a SUBTRACT needs a list to start from. So the SET is added if the first change
+        of `cleanup.policy` is one of these, and the topic's present configs (`before`) do not set
+        the policy.
 
         Raises:
-            InvalidConfigurationError: The brokers have different defaults.
+            InvalidConfigurationError: The SET is needed, but the brokers have different defaults.
         """
-        first = next((change for change in changes if change.key == _POLICY), None)
-        if _POLICY in before or first is None or first.operation not in LIST_OPERATIONS:
+        first_policy_change = next((change for change in changes if change.key == _POLICY), None)
+        if (
+            _POLICY in before
+            or first_policy_change is None
+            or first_policy_change.operation not in LIST_OPERATIONS
+        ):
             return list(changes)
-        policies = {
+        default_policies = {
             ",".join(sorted(default[_POLICY]))
-            for default in self._defaults.values()
+            for default in self._defaults_by_owner.values()
             if _POLICY in default
         }
-        if len(policies) > 1:
+        if len(default_policies) > 1:
             raise InvalidConfigurationError(
                 f"the brokers have different defaults for {_POLICY}"
-                f" ({' and '.join(sorted(policies))}); set the whole list instead",
+                f" ({' and '.join(sorted(default_policies))}); set the whole list instead",
                 metadata={"key": _POLICY},
             )
-        start = [replace(first, operation=ConfigOperation.SET, value=policy) for policy in policies]
-        return [*start, *changes]
+        set_to_default = [
+            replace(first_policy_change, operation=ConfigOperation.SET, value=policy)
+            for policy in default_policies
+        ]
+        return [*set_to_default, *changes]
 
 
-def _parsed(static: Mapping[str, str] | None, *dynamic: Mapping[str, str]) -> dict[str, Any]:
-    """Parses a broker's topic defaults.
+def _parse_defaults(
+    static: Mapping[str, str] | None, *dynamic: Mapping[str, str]
+) -> dict[str, Any]:
+    """Returns a broker's topic defaults, parsed from its file (`static`) and its dynamic configs.
 
-    Without its file, a default that is not set dynamically is unknown and left out.
+    A later source overrides an earlier one. If `static` is None, the result has no built-in
+    defaults, because the unknown file could override them.
     """
     properties: dict[str, str] = {}
     for source in (static or {}, *dynamic):
@@ -118,9 +135,10 @@ def _parsed(static: Mapping[str, str] | None, *dynamic: Mapping[str, str]) -> di
     return ({} if static is None else _BUILT_IN) | parse_topic_defaults(properties)
 
 
-def _conflict(
+def _find_conflict(
     configs: Mapping[str, str], defaults: Mapping[str, Any]
 ) -> InvalidConfigurationError | None:
+    """Returns the error that a topic's configs cause together with these defaults, if any."""
     try:
         check_topic_configs(configs, defaults=defaults)
     except InvalidConfigurationError as error:

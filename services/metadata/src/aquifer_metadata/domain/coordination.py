@@ -1,9 +1,10 @@
-"""Group coordinator fencing.
+"""Fences group coordinators that may have been replaced.
 
-Brokers compute the coordinator from the live brokers that they know. The result stays valid while
-the coordinator's registration lasts and no broker has registered since; the departure of other
-brokers cannot change it. A withdrawal can, so the trigger `fence_coordinators` counts it as a
-registration. This service need not know the algorithm.
+Brokers compute a group's coordinator from the live brokers that they know. The result stays valid
+while the coordinator's registration lasts and no broker has registered since. The departure of
+other brokers cannot change the result. A broker's withdrawal can change it, so the database trigger
+`fence_coordinators` counts a withdrawal as a registration. This service need not know the
+algorithm.
 """
 
 from aquifer_core.cluster_metadata.topology import Coordination

@@ -71,23 +71,26 @@ class KafkaClusters(Protocol):
         previous_revision: int = 0,
         has_authorizer: bool | None = None,
     ) -> int:
-        """Replaces a broker's report.
+        """Replaces a broker's report, and returns the new report's revision.
 
-        It keeps `led` and `final_starts`, unless another cluster or a later leader has the
-        partition.
+        If `previous_revision` is given and is not the stored revision, it changes nothing and
+        returns 0.
 
-        Returns the report's revision, or 0 if `previous_revision` is given and not the stored one.
-        Then nothing changes.
+        It also stores the logs that the broker leads (`led`) and the log starts of those that it
+        has ceased to lead (`final_starts`), unless another cluster or a later leader has the
+        partition. `rested_ms` dates the report: it is the time from the response to the broker's
+        previous report until the broker began to measure this one.
         """
 
     async def report_unchanged(
         self, cluster_id: str, broker_id: int, revision: int, *, rested_ms: int
     ) -> bool:
-        """Dates the stored report anew, and returns False if it has another revision."""
+        """Renews the time of a broker's stored report; returns False if its revision is not `revision`."""
 
     async def revisions(self, within_ms: int) -> object:
-        """Returns a value that stays equal until a report changes, comes or goes, or its age passes
-        `within_ms`. It reads no report.
+        """Returns a value with which a caller can detect changes without reading the reports.
+
+        The value stays equal until a report changes, comes or goes, or its age passes `within_ms`.
         """
 
     async def claim(self, cluster_id: str, topic_ids: Sequence[KafkaUuid]) -> dict[str, str]:
@@ -105,5 +108,5 @@ class KafkaClusters(Protocol):
     async def forget(self, cluster_id: str, broker_id: int | None) -> tuple[list[int], int]:
         """Removes the report of a broker, or all reports and claims of a cluster.
 
-        Returns those brokers and the number of released topics.
+        Returns the brokers whose reports were removed, and the number of released topics.
         """

@@ -1,4 +1,10 @@
-"""The second start of a tiered log, which follows the log start a grace period later."""
+"""The kept start of a tiered log: the offset below which its records are erased.
+
+A *rise* of the log start deletes records, but they stay recoverable for a grace period. The kept
+start follows the log start when that period has ended. Until then the rise is recorded in a *step*,
+which is *due* once its grace period has ended. Grace time that deleted records still have is *owed*
+to them.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -15,10 +21,12 @@ class Step(NamedTuple):
     """One or more rises of the log start.
 
     Attributes:
-        start_offset: The log start before them; None if it is unknown.
-        end_offset: The log start after them.
-        until_ms: When the grace period of their records ends. The kept start follows once it has
-            passed the earlier steps.
+        start_offset: The log start before the rises; None if it is unknown.
+        end_offset: The log start after the rises.
+        first_ms: The time of the first rise.
+        last_ms: The time of the last rise.
+        until_ms: When the grace period of the deleted records ends. The kept start then follows,
+            once it has passed the earlier steps.
     """
 
     start_offset: int | None
@@ -30,11 +38,14 @@ class Step(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class KeptStart:
-    """The recorded fate of a log's deleted records. No method takes a setting, except for the deletion that it records.
+    """A log's kept start, with the grace periods of the deleted records above it.
+
+    Only `after_rise` takes the configured grace period, so a changed setting does not affect
+    earlier deletions.
 
     Attributes:
-        offset: The records below it have had their grace period.
-        steps: The rises that it has yet to follow, oldest first.
+        offset: The kept start. The records below it have had their grace period.
+        steps: The rises of the log start that the kept start has yet to follow, oldest first.
     """
 
     offset: int = 0
@@ -50,23 +61,29 @@ class KeptStart:
         if not self.steps:
             return None
         first = self.steps[0]
-        # The first segments of a step leave the store's trash by their own time.
-        is_whole = now_ms < first.until_ms - (first.last_ms - first.first_ms)
-        return first.start_offset if is_whole else first.end_offset
+        # A step's `until_ms` counts from its last rise, but the segments of its first rise leave
+        # the store's trash when their own grace period ends.
+        is_first_rise_in_grace = now_ms < first.until_ms - (first.last_ms - first.first_ms)
+        return first.start_offset if is_first_rise_in_grace else first.end_offset
 
     def owed_ms(self, now_ms: int, first_offset: int, last_offset: int) -> int:
-        """Returns for how much longer any deleted record between two offsets is in its grace period."""
-        starts = (self.offset, *(step.end_offset for step in self.steps))
+        """Returns the longest grace time that is left to a deleted record between two offsets.
+
+        Both offsets are inclusive. The result is 0 if no such record is in its grace period.
+        """
+        step_starts = (self.offset, *(step.end_offset for step in self.steps))
         left_ms = (
             step.until_ms - max(now_ms, step.first_ms)
-            for start, step in zip(starts, self.steps, strict=False)
+            for start, step in zip(step_starts, self.steps, strict=False)
             if start <= last_offset and first_offset < step.end_offset
         )
         return max([0, *left_ms])
 
     def final_ranges(self, now_ms: int) -> list[range]:
-        """Returns the offsets whose grace period has ended, but which the kept start cannot pass
-        because earlier ones are kept longer.
+        """Returns the offset ranges above the kept start whose grace period has ended.
+
+        The kept start cannot pass these ranges yet, because an earlier step has a longer grace
+        period.
         """
         return [
             range(before.end_offset, step.end_offset)
@@ -75,12 +92,15 @@ class KeptStart:
         ]
 
     def at(self, now_ms: int) -> Self:
-        """Follows the steps that are due."""
+        """Returns the state at `now_ms`, with the kept start moved past the leading due steps."""
         due = list(takewhile(lambda step: step.until_ms <= now_ms, self.steps))
         return self.raised_to(due[-1].end_offset) if due else self
 
     def raised_to(self, offset: int) -> Self:
-        """Ends the grace period of the records below an offset."""
+        """Returns the state with the kept start raised to `offset`, which ends the grace period below it.
+
+        Steps that end at or below `offset` are dropped, and a step that spans it is cut.
+        """
         if offset <= self.offset:
             return self
         steps = [step for step in self.steps if step.end_offset > offset]
@@ -89,24 +109,35 @@ class KeptStart:
         return replace(self, offset=offset, steps=steps)
 
     def after_rise(self, before: int | None, after: int, now_ms: int, grace_ms: int) -> Self:
-        """Records that the log start has risen, from `before` if that is known."""
+        """Returns the state after the log start has risen from `before` (None if unknown) to `after`.
+
+        The rise joins the last step if that step began recently and has the same grace period,
+        which bounds the number of steps. Otherwise the rise becomes a new step.
+        """
         if after <= self.known_log_start:
             return self
         if before is not None:
             before = max(before, self.known_log_start)
         step, steps = Step(before, after, now_ms, now_ms, now_ms + grace_ms), list(self.steps)
-        shared_ms = max(each.until_ms - each.last_ms for each in (*steps, step)) // _STEPS_PER_GRACE
+        # A step's grace period is `until_ms - last_ms`. A step spans a share of the longest one.
+        max_span_ms = (
+            max(each.until_ms - each.last_ms for each in (*steps, step)) // _STEPS_PER_GRACE
+        )
         if (
             steps
             and (last := steps[-1]).until_ms - last.last_ms == grace_ms
-            and now_ms - last.first_ms <= shared_ms
+            and now_ms - last.first_ms <= max_span_ms
         ):
             now_ms = max(now_ms, steps.pop().last_ms)
             step = last._replace(end_offset=after, last_ms=now_ms, until_ms=now_ms + grace_ms)
         return replace(self, steps=[*steps, step])
 
     def after_fall(self, log_start_offset: int) -> Self:
-        """Records that the log start is lower than was recorded, so the offsets above it have live records."""
+        """Returns the state for a log start that is lower than was recorded.
+
+        The records from `log_start_offset` on are live, so the kept start and the steps are cut
+        back to that offset.
+        """
         steps, start = [], self.offset
         for step in self.steps:
             if start < log_start_offset:
@@ -119,13 +150,21 @@ class KeptStart:
         return replace(self, steps=[step for step in self.steps if step.end_offset < offset])
 
     def within(self, log_start_offset: int, since_ms: int) -> Self:
-        """Turns the part of the kept start above a log start into a step that is due, and can still be taken back."""
+        """Returns the state with a kept start that is not above `log_start_offset`.
+
+        Any excess becomes a step that is dated `since_ms` and already due, but can still be taken
+        back.
+        """
         if self.offset <= log_start_offset:
             return self
         due = Step(log_start_offset, self.offset, since_ms, since_ms, 0)
         return replace(self, offset=log_start_offset, steps=[due, *self.steps])
 
     def completed_by(self, copy: Self) -> Self:
-        """Takes the fates that an earlier database has recorded. What either has erased stays erased."""
+        """Returns this state merged with `copy`, the state that an earlier database has recorded.
+
+        The copy's steps come first, followed by this state's later ones. Records that either state
+        has erased stay erased.
+        """
         later = [step for step in self.steps if step.end_offset > copy.known_log_start]
         return replace(copy, steps=[*copy.steps, *later]).raised_to(self.offset)

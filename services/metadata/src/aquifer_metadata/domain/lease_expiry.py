@@ -10,8 +10,8 @@ class LeaseCheck(NamedTuple):
 
     Attributes:
         checked_s: That moment on the clock of the leases, in seconds since the Unix epoch.
-        shortest_s: The time until the first one ends; None without live brokers.
-        has_overdue: One has ended, or ends so late that the clock must have gone back.
+        shortest_s: The time until the first lease ends; None without live brokers.
+        has_overdue: A lease has ended, or ends so late that the clock must have gone back.
     """
 
     checked_s: float
@@ -27,11 +27,12 @@ class LeaseExpiryGuard:
     """
 
     def __init__(self, clock: Clock, *, lease_ms: int, shortest_ms: int | None = None) -> None:
-        """`shortest_ms` is needed if some brokers have a shorter lease."""
+        """`shortest_ms` is the shortest lease of any broker, if that is less than `lease_ms`."""
         self._clock = clock
         self._lease_s = lease_ms / 1000
-        self._gap_s = (shortest_ms or lease_ms) / 2000
+        self._max_gap_s = (shortest_ms or lease_ms) / 2000  # Half of the shortest lease.
         self._last_check_s: float | None = None
+        # How far the lease clock was ahead of the monotonic clock at the last check.
         self._ahead_s = 0.0
         self._may_expire_from_s = 0.0
 
@@ -42,7 +43,9 @@ class LeaseExpiryGuard:
         """
         now_s = self._clock.monotonic_s()
         ahead_s = lease_clock_s - now_s
-        if self._last_check_s is None or self._is_gap(now_s - self._last_check_s, ahead_s):
+        if self._last_check_s is None or self._has_paused_or_jumped(
+            now_s - self._last_check_s, ahead_s
+        ):
             self._may_expire_from_s = now_s + self._lease_s
         self._last_check_s, self._ahead_s = now_s, ahead_s
         return now_s >= self._may_expire_from_s
@@ -51,5 +54,6 @@ class LeaseExpiryGuard:
         """Records a failed check: brokers may have been unable to renew too."""
         self._last_check_s = None
 
-    def _is_gap(self, since_last_s: float, ahead_s: float) -> bool:
-        return max(since_last_s, abs(ahead_s - self._ahead_s)) > self._gap_s
+    def _has_paused_or_jumped(self, since_last_s: float, ahead_s: float) -> bool:
+        """Returns whether the last check is too long ago, or the lease clock has jumped since."""
+        return max(since_last_s, abs(ahead_s - self._ahead_s)) > self._max_gap_s

@@ -1,4 +1,9 @@
-"""Rules that protect the metadata topic, and the port behind MetadataTopicService."""
+"""Rules that protect the metadata topic, and the port behind MetadataTopicService.
+
+The metadata topic is a Kafka topic that holds the metadata of remote segments in place of
+PostgreSQL. Its config `STATE_CONFIG` holds its state, and it is *in use* until that state is
+RETIRED.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol
@@ -22,7 +27,8 @@ _NEXT: Final = {
 def initial_configs(state: TopicState, replication_factor: int) -> dict[str, str]:
     """Returns the configs of a new metadata topic.
 
-    Every record is flushed, because local segments are deleted on its evidence.
+    Every record is flushed, because brokers delete a local segment once a record in this topic says
+    that the segment is tiered.
     """
     return _FIXED | {
         STATE_CONFIG: state.value,
@@ -50,7 +56,7 @@ def check_protected_configs(before: Mapping[str, str], after: Mapping[str, str])
 
 
 def in_use_error(name: str, configs: Mapping[str, str]) -> InvalidRequestError | None:
-    """The error for deleting or extending a topic, if it holds segment metadata."""
+    """Returns the error for deleting or extending a topic that holds segment metadata; else None."""
     if not _is_in_use(configs):
         return None
     return InvalidRequestError(
@@ -92,7 +98,7 @@ class MetadataTopicStore(Protocol):
     async def deletion(
         self, tip: TopicIdPartition
     ) -> tuple[RemotePartitionDeleteState | None, int]:
-        """A partition's deletion state and version."""
+        """Returns a remote partition's deletion state and its version."""
 
     async def partitions(self) -> list[tuple[TopicIdPartition, int, int]]:
         """The cluster's remote partitions with their versions and leader epochs."""

@@ -21,12 +21,15 @@ def check_convertible(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> None:
 
 
 def check_copies_redundant(now: ConversionStatus, tiered: Container[int]) -> None:
-    """Raises `InvalidConfigurationError` unless the brokers' disks hold all records in the segments
-    that a cancellation deletes.
+    """Checks that a cancellation loses no records when it deletes the topic's remote segments.
 
     Args:
-        now: The topic's conversion.
-        tiered: The partitions that have a finished segment.
+        now: The present status of the topic's conversion.
+        tiered: The partitions that have a finished remote segment.
+
+    Raises:
+        InvalidConfigurationError: The brokers' disks are not known to hold the whole log of one of
+            these partitions.
     """
     unproven = [
         partition.partition
@@ -42,9 +45,11 @@ def check_copies_redundant(now: ConversionStatus, tiered: Container[int]) -> Non
 
 
 def broker_problem(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> str:
-    """Returns cause and remedy if a broker would ignore the seal; otherwise an empty string.
+    """Returns the cause and the remedy if a broker cannot convert topics; otherwise an empty string.
 
-    A replica without a lease may only be paused.
+    Such a broker would ignore the seal, which stops the topic's writes. All live brokers are
+    checked, and so are the topic's replicas without a lease, because their brokers may only be
+    paused.
     """
     replicas = {broker_id for partition in topic.partitions for broker_id in partition.replicas}
     features = {
@@ -52,6 +57,8 @@ def broker_problem(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> str:
         for broker in brokers
         if broker.alive or broker.broker_id in replicas
     }
-    if lacking := [key for key, offered in features.items() if CONVERSION_FEATURE not in offered]:
+    if lacking := [
+        lacking_id for lacking_id, offered in features.items() if CONVERSION_FEATURE not in offered
+    ]:
         return f"brokers {lacking} cannot convert topics; set remote.log.storage.enable=true"
     return ""

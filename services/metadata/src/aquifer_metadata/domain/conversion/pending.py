@@ -1,4 +1,8 @@
-"""Says what a conversion waits for, and whether it is stuck."""
+"""Says what a conversion waits for, and whether it is stuck.
+
+A conversion turns a topic into a coordinated one, in attempts that pass through the phases WAITING,
+TIERING, DRAINING and SEALED. The parameter `now` is the conversion's present status.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -19,7 +23,7 @@ _STUCK_MS: Final = 300_000
 # By then, three attempts have failed at the longest time limit.
 _STUCK_FAILURES: Final = 6
 
-_FAILURES: Final = {
+_FAILURE_CAUSES: Final = {
     Phase.TIERING: "tiering did not catch up with the producers in time",
     Phase.DRAINING: "transactions stayed open for too long",
     Phase.SEALED: "the last records were not tiered in time, or the bucket did not take the hand-over",
@@ -32,7 +36,7 @@ class PendingStep:
 
     Attributes:
         for_ms: Time without progress.
-        is_stuck: It is unlikely to end without an operator.
+        is_stuck: The wait is unlikely to end without an operator.
     """
 
     partition: int | None = None
@@ -44,9 +48,11 @@ class PendingStep:
 
 def pending(now: ConversionStatus) -> list[PendingStep]:
     """Returns what a conversion waits for: first in the whole topic, then in each partition."""
-    steps = list(_of_topic(now))
+    steps = list(_pending_in_topic(now))
     if now.conversion.phase in (Phase.TIERING, Phase.SEALED):
-        steps += filter(None, (_of_partition(now, partition) for partition in now.topic.partitions))
+        steps += filter(
+            None, (_pending_in_partition(now, partition) for partition in now.topic.partitions)
+        )
     return steps
 
 
@@ -57,7 +63,8 @@ def finding(now: ConversionStatus) -> Finding | None:
         return None
     where = "" if stuck[0].partition is None else f" in partition {stuck[0].partition}"
     remedy = f"see `aquifer why {shell_arguments(name)}`"
-    # Cancelling deletes the segments of a compacted topic.
+    # Cancelling deletes the remote segments of a compacted topic, so for such a topic it is
+    # suggested only if the brokers' disks have every whole log.
     if not is_converting_compacted(now.topic.configs) or all(
         map(now.has_whole_log, now.topic.partitions)
     ):
@@ -73,8 +80,10 @@ def finding(now: ConversionStatus) -> Finding | None:
     )
 
 
-def _of_topic(now: ConversionStatus) -> Iterator[PendingStep]:
+def _pending_in_topic(now: ConversionStatus) -> Iterator[PendingStep]:
+    """Yields what the conversion waits for in the topic as a whole."""
     conversion = now.conversion
+    # `since_ms` is 0 before the first attempt.
     for_ms = now.elapsed_ms if conversion.since_ms else 0
     if now.is_recovering:
         yield PendingStep(reason="recovery", text="the database is being rebuilt", for_ms=for_ms)
@@ -92,7 +101,7 @@ def _of_topic(now: ConversionStatus) -> Iterator[PendingStep]:
     if now.transactions:
         text = f"open transactions must end first: {now.transactions}; new ones wait"
         yield PendingStep(reason=Wait.TRANSACTIONS, text=text, for_ms=for_ms)
-    if cause := _FAILURES.get(conversion.failed_in):
+    if cause := _FAILURE_CAUSES.get(conversion.failed_in):
         text = f"attempt {conversion.failures} was given up, because {cause}"
         if conversion.phase is Phase.WAITING:
             text += (
@@ -102,7 +111,8 @@ def _of_topic(now: ConversionStatus) -> Iterator[PendingStep]:
         yield PendingStep(reason="retry", text=text, for_ms=for_ms, is_stuck=is_stuck)
 
 
-def _of_partition(now: ConversionStatus, partition: PartitionInfo) -> PendingStep | None:
+def _pending_in_partition(now: ConversionStatus, partition: PartitionInfo) -> PendingStep | None:
+    """Returns what the conversion waits for in one partition; None if its leader is done."""
     if (report := now.report_of(partition)) is None:
         reason, for_ms = "leader", now.elapsed_ms
         text = f"its leader, broker {partition.leader}, has not reported yet"

@@ -12,6 +12,8 @@ and SEALED hold producers up, and therefore have a time limit. An attempt that e
 WAITING, and the next gets twice as long, up to 30 seconds. A TIERING phase that ends after the
 limit begins again, and also counts as a failed attempt. The cost is that producers can be held up
 by several attempts before one succeeds. docs/internals/conversion.md has the rules.
+
+The parameter `now` is the conversion's present status.
 """
 
 from dataclasses import replace
@@ -46,20 +48,22 @@ def next_phase(now: ConversionStatus) -> Conversion | None:
     if now.is_recovering or now.awaits_confirmation:
         return conversion
     is_late = now.elapsed_ms > limit_ms(conversion)
+    # The phases that refuse transactions, DRAINING and SEALED, are those that hold producers up.
     if is_late and conversion.refuses_transactions:
-        return _failed(now, Phase.WAITING)
-    if not now.has_coordinator or broker_problem(now.topic, now.brokers) or not _is_done(now):
+        return _after_failed_attempt(now, Phase.WAITING)
+    if not now.has_coordinator or broker_problem(now.topic, now.brokers) or not _is_phase_done(now):
         return conversion
     if phase is Phase.SEALED:
         return None
     if phase is Phase.TIERING and is_late:
         # Tiering the records that arrived meanwhile would take about as long again.
-        return _failed(now, Phase.TIERING)
-    phases = list(Phase)
+        return _after_failed_attempt(now, Phase.TIERING)
+    phases = list(Phase)  # The enum lists the phases in the order of an attempt.
     return replace(conversion, phase=phases[phases.index(phase) + 1], since_ms=now.now_ms)
 
 
-def _is_done(now: ConversionStatus) -> bool:
+def _is_phase_done(now: ConversionStatus) -> bool:
+    """Returns whether the condition that ends the present phase holds."""
     if now.conversion.phase is Phase.WAITING:
         return now.elapsed_ms >= retry_delay_ms(now.conversion)
     if now.conversion.phase is Phase.DRAINING:
@@ -68,7 +72,8 @@ def _is_done(now: ConversionStatus) -> bool:
     return all(report is not None and not report.waits_for for report in reports)
 
 
-def _failed(now: ConversionStatus, phase: Phase) -> Conversion:
+def _after_failed_attempt(now: ConversionStatus, phase: Phase) -> Conversion:
+    """Returns the state that counts the present attempt as failed, and continues in `phase`."""
     before = now.conversion
     return Conversion(
         phase=phase, failures=before.failures + 1, failed_in=before.phase, since_ms=now.now_ms
@@ -76,4 +81,5 @@ def _failed(now: ConversionStatus, phase: Phase) -> Conversion:
 
 
 def _doubled(conversion: Conversion, max_ms: int) -> int:
+    """Returns `_FIRST_LIMIT_MS` doubled for each failed attempt, but at most `max_ms`."""
     return min(_FIRST_LIMIT_MS << min(conversion.failures, 16), max_ms)

@@ -61,16 +61,19 @@ class ConversionStatus:
 
     @property
     def awaits_confirmation(self) -> bool:
-        """Whether a rebuild may have only inferred this conversion, which must then wait for an
-        operator's confirmation.
+        """Whether the conversion must wait for an operator's confirmation before it begins.
+
+        A rebuild can infer a conversion of a compacted topic from its remote segments. Such a topic
+        has its expiration paused, and no attempt has begun (`since_ms` is 0).
         """
         configs = self.topic.configs
         is_paused = is_true(configs, EXPIRATION_PAUSED)
         return is_paused and is_converting_compacted(configs) and not self.conversion.since_ms
 
     def has_whole_log(self, partition: PartitionInfo) -> bool:
-        """Whether the present leader has said, in any phase, that its disk has the log from its
-        start, and no leader has denied that.
+        """Returns whether the partition's log is known to be on disk from its start.
+
+        The present leader must have reported so, in any phase, and no leader may have denied it.
         """
         report = self.reports.get(partition.partition)
         return (
@@ -93,9 +96,9 @@ class ConversionStore(Protocol):
     async def report(
         self, broker_id: int, reports: Sequence[Report], logs: Mapping[LogKey, StoredLog]
     ) -> None:
-        """Records the reports of current leaders and phases.
+        """Records a broker's reports, if they are from the current leader and phase. Idempotent.
 
-        `logs` has the sealed partitions that are done. Idempotent.
+        `logs` has the logs of the sealed partitions that are done.
         """
 
     async def situations(self, topic_id: KafkaUuid | None = None) -> Sequence[ConversionStatus]:

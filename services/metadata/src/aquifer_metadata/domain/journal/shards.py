@@ -14,14 +14,21 @@ _MAX_SHARDS_IN_RESERVE: Final = 4
 
 
 def wanted_shards(partitions: int, coordinators: int, loads: Collection[float]) -> int:
-    """Returns the number of shards for a cluster with this many partitions, and with shards of these loads.
+    """Returns the number of shards that the journal should have.
 
-    Partitions never move, so a large cluster gets shards before it has the coordinators for them.
+    Partitions never move between shards, so a large cluster gets shards in reserve, before it has
+    the coordinators for them. Each coordinator gets a shard once a shard is busy or there are
+    `SHARDING_COORDINATORS` coordinators. The number never falls, and is at most `MAX_SHARDS`.
+
+    Args:
+        partitions: The number of partitions.
+        coordinators: The number of coordinators.
+        loads: The share of a core that each existing shard uses.
     """
     in_reserve = min(ceil(partitions / _PARTITIONS_PER_SHARD), _MAX_SHARDS_IN_RESERVE)
     is_busy = any(load >= BUSY_LOAD for load in loads)
-    working = coordinators if is_busy or coordinators >= SHARDING_COORDINATORS else 1
-    return min(max(1, len(loads), in_reserve, working), MAX_SHARDS)
+    for_coordinators = coordinators if is_busy or coordinators >= SHARDING_COORDINATORS else 1
+    return min(max(1, len(loads), in_reserve, for_coordinators), MAX_SHARDS)
 
 
 def placed(
@@ -34,8 +41,9 @@ def placed(
 ) -> list[int]:
     """Returns the shards of a topic's new partitions.
 
-    The shards with the fewest partitions are filled first, so that a new one catches up. A busy shard comes last,
-    and before it one that has twice its even share of the topic.
+    Each partition goes to the best shard by three criteria, in this order: the shard is not busy,
+    it has less than twice its even share of the topic, and it has the fewest partitions of all
+    topics. The last criterion lets a new shard catch up.
 
     Args:
         count: The number of new partitions.
@@ -45,16 +53,16 @@ def placed(
         loads: The share of a core that each existing shard uses.
     """
     in_topic, total = Counter(present), Counter(totals)
-    most = ceil(2 * (len(present) + count) / shards)
+    twice_even_share = ceil(2 * (len(present) + count) / shards)
 
     def rank(shard: int) -> tuple[bool, bool, int]:
-        return loads.get(shard, 0) >= BUSY_LOAD, in_topic[shard] >= most, total[shard]
+        return loads.get(shard, 0) >= BUSY_LOAD, in_topic[shard] >= twice_even_share, total[shard]
 
     ranks = {shard: rank(shard) for shard in range(shards)}
-    chosen = []
+    new_shards = []
     for _ in range(count):
-        chosen.append(shard := min(ranks, key=ranks.__getitem__))
+        new_shards.append(shard := min(ranks, key=ranks.__getitem__))
         in_topic[shard] += 1
         total[shard] += 1
         ranks[shard] = rank(shard)
-    return chosen
+    return new_shards
