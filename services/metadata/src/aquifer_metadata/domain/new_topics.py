@@ -12,18 +12,24 @@ from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DefaultCount:
-    """A default count. It is not certain without brokers, or if a broker has not reported its value."""
+    """A default partition count or replication factor.
+
+    It is not certain if there are no brokers, or if a broker has not reported its value.
+    """
 
     value: int
     is_certain: bool
 
 
 def configs_with_factor(new: NewTopic, default: int) -> Mapping[str, str]:
-    """The configs of a new topic, with its replication factor if it is coordinated.
+    """Returns a new topic's configs, with its replication factor recorded if it is coordinated.
 
-    A default of 1 is not recorded, so that the topic can show a replica in every zone. A restored
-    topic keeps its factor.
+    A coordinated topic has no replicas, so the factor only decides how many it shows to clients. A
+    factor that the request gives is always recorded. Otherwise the cluster's `default` is recorded,
+    with two exceptions: a default of 1 is left out, so that the topic can show a replica in every
+    zone, and a restored topic keeps the factor in its configs.
     """
+    # A manual assignment implies the factor. As in Kafka, -1 asks for the default.
     factor = next(map(len, new.assignments.values()), new.replication_factor)
     if factor != -1:
         return with_factor(new.configs, factor)
@@ -35,9 +41,10 @@ def configs_with_factor(new: NewTopic, default: int) -> Mapping[str, str]:
 def default_counts(
     brokers: Collection[BrokerInfo], defaults: BrokerDefaults, overrides: Mapping[str, int | None]
 ) -> dict[str, DefaultCount]:
-    """Returns both defaults by property name: the service's override, or else the highest value of a registered broker.
+    """Returns the default partition count and replication factor, by property name.
 
-    A broker that omits a setting, or is stopped, thus never costs a topic its replicas. Stateless brokers
+    Each is the metadata service's override, or else the highest value of a registered broker. So a
+    broker that omits a setting, or is stopped, never costs a topic its replicas. Stateless brokers
     keep no replicas, so they decide the replication factor only if no broker has a disk.
     """
 

@@ -46,10 +46,13 @@ class BrokerStore(Protocol):
         """
 
     async def claim(self, claim: BrokerClaim) -> int:
-        """Reserves a broker id for a starting process and returns for how many ms; idempotent.
+        """Reserves a broker id for a starting process, and returns the reservation's length in ms.
+
+        Idempotent.
 
         Raises:
-            PreconditionError: a process with other locks has a claim or a lease (STALE_BROKER_EPOCH).
+            PreconditionError: A process with another `lock_id` has a claim or a lease
+                (STALE_BROKER_EPOCH).
         """
 
     async def register(self, broker: BrokerInfo) -> Lease:
@@ -85,13 +88,13 @@ class BrokerStore(Protocol):
         """Reads the clock of the leases, and whether any is due."""
 
     async def expire_leases(self, checked_s: float) -> Sequence[int]:
-        """Expires the leases that had ended at a time of the lease clock, elects new leaders and
-        returns the affected brokers.
+        """Expires the leases that had ended by `checked_s`, and returns the affected brokers.
 
-        Runs on one replica at a time.
+        `checked_s` is a time of the lease clock, from `check_leases`. The brokers' partitions get
+        new leaders. Only one replica of this service runs this at a time.
 
-        A lease that ends much later than a new one also expires: the clock was set back, and live
-        brokers have renewed since.
+        A lease also expires if it ends much later than a new lease would. That means that the clock
+        was set back, and live brokers have renewed their leases since.
         """
 
 
@@ -176,8 +179,9 @@ class PartitionStore(Protocol):
     async def give_up_replicas(
         self, broker_id: int, topic_id: KafkaUuid, partitions: Collection[int]
     ) -> list[int]:
-        """Stops waiting for the logs that a broker lacks, and returns the partitions in which its
-        replica was missing. Idempotent.
+        """Stops waiting for the logs that a broker lacks in these partitions. Idempotent.
+
+        Returns the partitions in which the broker's replica was missing.
         """
 
     async def elect_leaders(
@@ -210,10 +214,11 @@ class GroupStore(Protocol):
         *,
         may_wait: bool = True,
     ) -> bool:
-        """Stores offsets atomically; unfenced if no coordinator is given.
+        """Stores a group's offsets atomically. Without a coordinator, the write is not fenced.
 
         Returns:
-            False if they are stored, but must not be acknowledged before a repeat that `may_wait` for the bucket.
+            Whether the commit may be acknowledged. False means that the offsets are stored, but
+                must reach the bucket first; the caller then repeats the call with `may_wait`.
         """
 
     async def fetch(
@@ -223,7 +228,10 @@ class GroupStore(Protocol):
         after: TopicPartition | None = None,
         limit: int | None = None,
     ) -> Sequence[GroupOffset]:
-        """Existing offsets of the named partitions, or of all, sorted by topic and partition."""
+        """Returns a group's offsets in `partitions`, or in all partitions if none are named.
+
+        They are sorted by topic and partition. `after` and `limit` select a page.
+        """
 
     async def delete(
         self, group_id: str, partitions: Sequence[TopicPartition], coordinator: Coordination | None
@@ -237,7 +245,7 @@ class GroupStore(Protocol):
         after: DueOffsets | None = None,
         limit: int | None = None,
     ) -> Sequence[DueOffsets]:
-        """What `expire` could change, sorted by group and topic."""
+        """Returns a page of the offsets that `expire` could change, sorted by group and topic."""
 
     async def expire(
         self, group_id: str, expiry: OffsetExpiry, coordinator: Coordination | None
@@ -263,10 +271,11 @@ class ClusterWatch(Protocol):
     def changes(
         self, from_version: int, *, accepts_partial: bool = False
     ) -> AsyncGenerator[ClusterUpdate]:
-        """A snapshot when `from_version` is 0 or too old, then every change after it, indefinitely.
+        """Yields every change of the cluster after `from_version`, indefinitely.
 
-        Watchers of the same change get the same object. Only with `accepts_partial` does a delta have
-        `changed_partitions` and `removed_broker_ids`.
+        A snapshot comes first if `from_version` is 0 or too old. Watchers of the same change get
+        the same object. A delta has `changed_partitions` and `removed_broker_ids` only with
+        `accepts_partial`.
         """
 
 

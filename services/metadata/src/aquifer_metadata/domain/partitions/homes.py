@@ -35,37 +35,46 @@ def created(
     present: Iterable[PartitionInfo],
     load: Mapping[int, int],
 ) -> tuple[PartitionInfo, ...]:
-    """Places new partitions of a topic beside its `present` ones. `load` counts the homes of all topics by broker.
+    """Returns a topic's new partitions, each with a home.
+
+    Each goes to the broker that is home to the fewest of the topic's partitions, and among those to
+    the fewest of all topics.
+
+    Args:
+        numbers: The numbers of the new partitions.
+        brokers: The registered brokers.
+        present: The partitions that the topic already has.
+        load: By broker id, how many partitions of all topics have their home there.
 
     Raises:
         InvalidConfigurationError: A live broker cannot serve coordinated topics, or none is alive.
     """
-    able = candidates(brokers)
+    candidate_ids = candidates(brokers)
     live = (broker for broker in brokers if broker.alive)
     if lacking := [
         broker.broker_id for broker in live if COORDINATED_FEATURE not in broker.features
     ]:
         remedy = f"brokers {lacking} do not support it; set remote.log.storage.enable=true"
         raise refusal(DISKLESS_MODE, "coordinator", remedy)
-    if not able:
+    if not candidate_ids:
         raise refusal(DISKLESS_MODE, "coordinator", "no broker is running; start one")
     in_topic, total = Counter(partition.leader for partition in present), Counter(load)
-    made = []
+    new_partitions = []
     for number in numbers:
-        home = min(able, key=lambda broker_id: (in_topic[broker_id], total[broker_id]))
+        home = min(candidate_ids, key=lambda broker_id: (in_topic[broker_id], total[broker_id]))
         in_topic[home] += 1
         total[home] += 1
-        made.append(PartitionInfo(partition=number, replicas=(home,), isr=(home,), leader=home))
-    return tuple(made)
+        new_partitions.append(
+            PartitionInfo(partition=number, replicas=(home,), isr=(home,), leader=home)
+        )
+    return tuple(new_partitions)
 
 
 class Rehoming:
-    """Spreads all coordinated partitions over the `able` brokers, with few moves, for a caller that
-    knows most only by their homes.
+    """Spreads all coordinated partitions evenly over the brokers, with few moves.
 
-    The brokers' shares differ by at most one partition, in each topic and in total. A home that has
-    just `registered` gets a new leader epoch too, because its previous process may still be
-    running.
+    `balance` needs only each partition's home, so the caller need not load most partitions in full.
+    Afterwards the brokers' numbers of partitions differ by at most one, in each topic and in total.
     """
 
     def __init__(
@@ -75,7 +84,15 @@ class Rehoming:
         *,
         registered: Collection[int],
     ) -> None:
-        """`partitions` must include all that have offline replicas."""
+        """Determines the brokers that can be homes.
+
+        Args:
+            able: The brokers that can serve coordinated partitions. Those with a failed log
+                directory are *impaired*, and are left out unless they have just registered.
+            partitions: At least all partitions that have offline replicas.
+            registered: The brokers that have just registered. Their partitions get a new leader
+                epoch even if they do not move, because the previous process may still be running.
+        """
         offline = {
             broker_id for partition in partitions for broker_id in partition.offline_replicas
         }
@@ -86,38 +103,46 @@ class Rehoming:
     def balance(self, topics: Iterable[list[int]]) -> Iterator[None]:
         """Evens out the homes in place, and yields after each small step.
 
-        Each list holds the home of every partition of one topic.
+        Each list holds the home of every partition of one topic. It first evens out each topic, and
+        then the brokers' totals. If no broker can be a home, all homes become `NO_LEADER`.
         """
         brokers = dict.fromkeys(self._able or [NO_LEADER])
         total = Counter(dict.fromkeys(brokers, 0))
-        shares = []
+        all_topics = []
         for homes in topics:
-            shares.append(_Shares(homes, total))
+            all_topics.append(_TopicHomes(homes, total))
             yield
-        for share in shares:
-            yield from share.even_out(brokers)
-        turns = cycle(shares)
+        for one_topic in all_topics:
+            yield from one_topic.even_out(brokers)
+        round_robin = cycle(all_topics)
         while True:
             source = max(brokers, key=total.__getitem__)
             target = min(brokers, key=total.__getitem__)
             if total[source] - total[target] <= 1:
                 return
-            # A move from a topic's larger share to a smaller one keeps the topic even.
-            topic = next(turn for turn in turns if turn.counts[source] > turn.counts[target])
+            # The move keeps a topic even if `source` has more of its partitions than `target`.
+            topic = next(
+                candidate
+                for candidate in round_robin
+                if candidate.counts[source] > candidate.counts[target]
+            )
             topic.move(source, target)
             yield
 
     def moved(self, partition: PartitionInfo, home: int) -> PartitionInfo:
-        """Returns a partition at the home that `balance` gave it."""
+        """Returns the partition with the home that `balance` gave it.
+
+        Only the brokers that are still impaired stay among its offline replicas.
+        """
         offline = tuple(
             broker_id for broker_id in partition.offline_replicas if broker_id in self._impaired
         )
-        return _at(partition, home, offline, is_new_process=home in self._registered)
+        return _with_home(partition, home, offline, is_new_process=home in self._registered)
 
 
 def converted(partition: PartitionInfo) -> PartitionInfo:
     """Returns a replicated partition as a coordinated one. Its leader is the first home, in a new epoch."""
-    return _at(partition, partition.leader, (), is_new_process=True)
+    return _with_home(partition, partition.leader, (), is_new_process=True)
 
 
 def reported(partition: PartitionInfo, broker_id: int, report: ReplicaReport) -> PartitionInfo:
@@ -125,7 +150,7 @@ def reported(partition: PartitionInfo, broker_id: int, report: ReplicaReport) ->
     is_current = (broker_id, report.leader_epoch) == (partition.leader, partition.leader_epoch)
     if not (report.offline and is_current):
         return partition
-    return _at(partition, NO_LEADER, (*partition.offline_replicas, broker_id))
+    return _with_home(partition, NO_LEADER, (*partition.offline_replicas, broker_id))
 
 
 def elected(partition: PartitionInfo) -> PartitionInfo:
@@ -158,12 +183,14 @@ def reassigned(partition: PartitionInfo, target: tuple[int, ...]) -> PartitionIn
     return partition
 
 
-def _at(
+def _with_home(
     partition: PartitionInfo, home: int, offline: tuple[int, ...], *, is_new_process: bool = False
 ) -> PartitionInfo:
-    """Moves a partition to a home.
+    """Returns the partition with this home and these offline replicas.
 
-    With NO_LEADER the last home stays its replica, since clients expect at least one.
+    The leader epoch rises if the home changes or has a new process, and the partition epoch rises
+    with any change. If `home` is NO_LEADER, the last home stays the replica, since clients expect
+    at least one.
     """
     replicas = partition.replicas if home == NO_LEADER else (home,)
     after = PartitionInfo(
@@ -181,18 +208,23 @@ def _at(
     return replace(after, partition_epoch=partition.partition_epoch + 1)
 
 
-class _Shares:
-    """The homes of one topic's partitions, counted by broker. `total` counts those of all topics."""
+class _TopicHomes:
+    """The homes of one topic's partitions, and their counts by broker.
+
+    `homes` has a broker id for each partition, and is changed in place. `total` is shared by all
+    topics, and counts all their partitions by broker.
+    """
 
     def __init__(self, homes: list[int], total: Counter[int]) -> None:
         self.counts = Counter(homes)
         self._homes = homes
         self._total = total
-        # By broker, an index below which it is the home of no partition.
+        # By broker id, an index below which `_homes` does not contain that broker.
         self._search_from: dict[int, int] = {}
         total.update(homes)
 
     def move(self, source: int, target: int) -> None:
+        """Moves the first partition whose home is `source` to `target`, and updates the counts."""
         index = self._homes.index(source, self._search_from.get(source, 0))
         self._homes[index] = target
         self._search_from[source] = index
@@ -203,15 +235,21 @@ class _Shares:
             counts[target] += 1
 
     def even_out(self, brokers: Collection[int]) -> Iterator[None]:
-        def weight(broker_id: int) -> tuple[int, int]:
+        """Spreads the topic's partitions over `brokers`, and yields after each move.
+
+        It first moves the partitions whose home is not among `brokers`. It then moves partitions
+        from the fullest broker to the emptiest, until their counts differ by at most one.
+        """
+
+        def fullness(broker_id: int) -> tuple[int, int]:
             return self.counts.get(broker_id, 0), self._total[broker_id]
 
         for source in [home for home in self._homes if home not in brokers]:
-            self.move(source, min(brokers, key=weight))
+            self.move(source, min(brokers, key=fullness))
             yield
         yield
         while max(self.counts.values(), default=0) > 1:
-            source, target = max(brokers, key=weight), min(brokers, key=weight)
+            source, target = max(brokers, key=fullness), min(brokers, key=fullness)
             if self.counts[source] - self.counts[target] <= 1:
                 return
             self.move(source, target)

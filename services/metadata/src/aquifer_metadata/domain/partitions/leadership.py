@@ -22,14 +22,19 @@ A leader that was chosen by comparing logs, and an only replica that may have lo
 `leader_recovering` (KIP-704): it takes no writes until it has reported the offset at which its log
 resumes. The state belongs to the partition, so it outlasts crashes and further elections.
 
-A broker that lacks the log that `directories` names reports its replica as missing, and does not
-begin it again. Once a leader has flushed its own log, the replica is released, and is refilled from
-there. Until then a power cut can take records from the leader that only the missing log has, and a
-leader with a lease may already be dead. Without a leader, the partition waits for the missing log,
-unless another replica is known to be as complete, or until the operator gives the log up.
+A partition's `directories` name the log directory of each replica. A broker that lacks the log
+there reports its replica as *missing*, and does not create an empty log. Once a leader has flushed
+its own log, the replica is *released*: it may start empty, and is refilled from the leader. Until
+then a power cut can take records from the leader that only the missing log has, and a leader with a
+lease may already be dead. Without a leader, the partition waits for the missing log, unless another
+replica is known to be as complete, or until the operator gives the log up.
+
+A partition's `last_known_isr` lists the former ISR members that may still hold every committed
+record. They and the ISR together are the `possibly_complete` replicas.
 
 `live` holds the brokers with a lease. `unclean` is the topic's `unclean.leader.election.enable`.
-A transition with nothing to do returns an equal partition.
+Each transition returns the partition's next state, which is an equal partition if there is nothing
+to do. `_with_next_epochs` finishes a transition by raising the leader and partition epochs.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -56,16 +61,17 @@ from aquifer_core.upgrade.level import ClusterLevel
 def created(
     number: int, replicas: tuple[int, ...], live: Collection[int], withdrawn: Collection[int] = ()
 ) -> PartitionInfo:
-    """A new, empty partition: its live replicas are in sync, or all if none is alive.
+    """Returns a new, empty partition, whose ISR is its live replicas, or all if none is alive.
 
-    A withdrawn one leads only if it must.
+    The first live replica leads. A broker that has withdrawn from serving clients leads only if no
+    other replica is alive.
     """
-    isr = _among(replicas, live)
+    live_replicas = _among(replicas, live)
     return PartitionInfo(
         partition=number,
         replicas=replicas,
-        isr=isr or replicas,
-        leader=(_without(isr, withdrawn) or isr or (NO_LEADER,))[0],
+        isr=live_replicas or replicas,
+        leader=(_without(live_replicas, withdrawn) or live_replicas or (NO_LEADER,))[0],
     )
 
 
@@ -81,25 +87,29 @@ def recovering(partition: PartitionInfo) -> PartitionInfo:
 def registered(
     partition: PartitionInfo, broker_id: int, live: Collection[int], *, intact: bool, unclean: bool
 ) -> PartitionInfo:
-    """Applies a broker's registration; `intact` says that the broker has lost no record.
+    """Applies a broker's registration. `intact` says that the broker has lost no record.
 
-    If it leads again it gets a new leader epoch, because its previous process may still be running.
+    The broker's previous process loses its roles, its replica counts as online, and a leader is
+    elected if there is none. If the broker leads again it gets a new leader epoch, because its
+    previous process may still be running.
     """
     after = _withdrawn(partition, {broker_id}, live, intact=intact)
-    after = _with_leader(_online(after, {broker_id}), live, unclean=unclean)
+    after = _elect_if_leaderless(_marked_online(after, {broker_id}), live, unclean=unclean)
     if after.leader == partition.leader == broker_id:
         after = replace(after, leader_epoch=after.leader_epoch + 1)
-    return _versioned(partition, after)
+    return _with_next_epochs(partition, after)
 
 
 def succeeded(partition: PartitionInfo, former: BrokerInfo, broker: BrokerInfo) -> PartitionInfo:
-    """Prepares `directories` for a broker's new process. It precedes `registered`.
+    """Updates `directories` when a broker's new process (`broker`) follows its `former` one.
 
-    A replica whose directory was never reported is assumed to have had a log, if the broker may have lost sight of it.
+    Call it before `registered`. The new process may have lost sight of a log whose directory was
+    never reported. If that log may hold committed records, the replica gets the entry
+    `UNKNOWN_DIRECTORY`, so that the broker does not replace the log with an empty one.
     """
     broker_id = broker.broker_id
     if not ClusterLevel.known(broker.level).reports_directories:
-        # Such a broker would let the entry go stale.
+        # A broker that reports no directories would let its entry go stale.
         return replace(partition, directories=_except(partition.directories, {broker_id}))
     has_lost_dir = not {*former.log_dirs} <= {*broker.log_dirs, UNKNOWN_DIRECTORY}
     # Stored by 0.7.0: the logs of a missing dir, marked only as offline.
@@ -107,8 +117,12 @@ def succeeded(partition: PartitionInfo, former: BrokerInfo, broker: BrokerInfo) 
         not ClusterLevel.known(former.level).reports_directories
         and broker_id in partition.offline_replicas
     )
-    was_led = partition.leader_epoch > 0 or partition.leader != NO_LEADER
-    if (has_lost_dir or was_offline) and was_led and broker_id in partition.possibly_complete:
+    has_had_leader = partition.leader_epoch > 0 or partition.leader != NO_LEADER
+    if (
+        (has_lost_dir or was_offline)
+        and has_had_leader
+        and broker_id in partition.possibly_complete
+    ):
         return replace(
             partition, directories={broker_id: UNKNOWN_DIRECTORY, **partition.directories}
         )
@@ -120,7 +134,7 @@ def fenced(
 ) -> PartitionInfo:
     """Takes leadership and ISR membership from brokers that have lost or given up their leases."""
     after = _withdrawn(partition, broker_ids, live, intact=True)
-    return _versioned(partition, _with_leader(after, live, unclean=unclean))
+    return _with_next_epochs(partition, _elect_if_leaderless(after, live, unclean=unclean))
 
 
 def reported(
@@ -132,15 +146,16 @@ def reported(
     unclean: bool,
     known_end: int = 0,
 ) -> PartitionInfo:
-    """Applies a live broker's report on its replica.
+    """Applies a live broker's report on its replica, and elects a leader if there is none.
 
-    `known_end` is the offset that the partition is known to have reached.
+    A report from another leader epoch is ignored. `known_end` is the offset that the partition is
+    known to have reached, which is recorded if the replica is missing.
     """
     if broker_id not in partition.replicas or report.leader_epoch != partition.leader_epoch:
         return partition
     if report.is_missing and broker_id not in partition.directories:
-        return partition  # It has been released since.
-    after = _located(_online(partition, {broker_id}), broker_id, report, known_end)
+        return partition  # The replica has been released since the report.
+    after = _with_log_location(_marked_online(partition, {broker_id}), broker_id, report, known_end)
     is_from_leader = (partition.leader, partition.partition_epoch) == (
         broker_id,
         report.partition_epoch,
@@ -155,18 +170,21 @@ def reported(
     elif report.log_end is not None and partition.leader == NO_LEADER:
         after = replace(after, log_ends={**after.log_ends, broker_id: report.log_end})
     elif report.resume_offset is not None and partition.leader == broker_id:
+        # The recovering leader has said where its log resumes, so it may take writes.
         after = replace(after, leader_recovering=False, min_resume_offset=0)
     elif report.committed_without_last_known_isr and is_from_leader:
+        # The former ISR members lack records that have been committed since they left.
         after = replace(after, last_known_isr=())
-    return _versioned(partition, _with_leader(after, live, unclean=unclean))
+    return _with_next_epochs(partition, _elect_if_leaderless(after, live, unclean=unclean))
 
 
 def given_up(
     partition: PartitionInfo, broker_id: int, live: Collection[int], *, unclean: bool
 ) -> PartitionInfo:
-    """Stops waiting for a missing replica's log.
+    """Stops waiting for the missing log of a broker's replica, if the partition has no leader.
 
-    The next leader skips the offsets that are known to have been given out.
+    If that log may have been complete, the next leader must resume no lower than the offset that
+    the partition is known to have reached, so that no offset is given out twice.
     """
     known_end = partition.missing_replicas.get(broker_id)
     if known_end is None or partition.leader != NO_LEADER:
@@ -174,37 +192,39 @@ def given_up(
     after = _released(_withdrawn(partition, {broker_id}, live, intact=False), {broker_id})
     if broker_id in partition.possibly_complete:
         after = replace(after, min_resume_offset=max(after.min_resume_offset, known_end))
-    return _versioned(partition, _with_leader(after, live, unclean=unclean))
+    return _with_next_epochs(partition, _elect_if_leaderless(after, live, unclean=unclean))
 
 
 def reconfigured(
     partition: PartitionInfo, live: Collection[int], *, unclean: bool
 ) -> PartitionInfo:
     """Holds the election that a change of `unclean.leader.election.enable` may allow."""
-    return _versioned(partition, _with_leader(partition, live, unclean=unclean))
+    return _with_next_epochs(partition, _elect_if_leaderless(partition, live, unclean=unclean))
 
 
 def tiered_again(
     partition: PartitionInfo, live: Collection[int], *, unclean: bool
 ) -> PartitionInfo:
-    """Skips a leader epoch, so that managers and replicas forget what was copied, even if they
+    """Skips a leader epoch when a topic's tiering is turned on again.
+
+    The skipped epoch makes managers and replicas forget what was copied to the store, even if they
     never saw that tiering was off.
     """
     after = replace(partition, leader_epoch=partition.leader_epoch + 2)
-    return _versioned(partition, _with_leader(after, live, unclean=unclean))
+    return _with_next_epochs(partition, _elect_if_leaderless(after, live, unclean=unclean))
 
 
 def elected(partition: PartitionInfo, live: Collection[int], *, unclean: bool) -> PartitionInfo:
     """Elects the first available ISR member or, with `unclean`, the best available log.
 
     Raises:
-        NotLeaderError: There is no such replica.
+        NotLeaderError: No replica is eligible.
     """
     available = _available(partition, live)
     if in_sync := _among(available, partition.isr):
-        return _versioned(partition, replace(partition, leader=in_sync[0]))
+        return _with_next_epochs(partition, replace(partition, leader=in_sync[0]))
     if unclean and available:
-        return _versioned(partition, _led_by_best_log(partition, available))
+        return _with_next_epochs(partition, _led_by_best_log(partition, available))
     raise NotLeaderError(
         f"partition {partition.partition} has no live in-sync replica"
         f" (replicas {list(partition.replicas)}, in sync {list(partition.isr)})"
@@ -240,7 +260,7 @@ def with_isr(partition: PartitionInfo, change: IsrChange, live: Mapping[int, int
     _check_leader(partition, change)
     members = set(change.isr)
     if members == set(partition.isr) and change.partition_epoch <= partition.partition_epoch:
-        return partition
+        return partition  # The ISR is as requested, so a repeated request succeeds.
     if change.partition_epoch != partition.partition_epoch:
         raise ConcurrentUpdateError(
             f"partition epoch is {partition.partition_epoch}, the change is based on {change.partition_epoch}"
@@ -254,8 +274,10 @@ def with_isr(partition: PartitionInfo, change: IsrChange, live: Mapping[int, int
             raise ConcurrentUpdateError(f"broker {added} is not alive, or its replica is offline")
         if change.broker_epochs.get(added, live[added]) != live[added]:
             raise ConcurrentUpdateError(f"broker {added} has registered again since it fetched")
-    after = replace(_with_members(partition, members), leader_recovering=False, min_resume_offset=0)
-    return _versioned(partition, _completed(after, live))
+    after = replace(
+        _with_isr_members(partition, members), leader_recovering=False, min_resume_offset=0
+    )
+    return _with_next_epochs(partition, _finish_reassignment(after, live))
 
 
 def reassigned(
@@ -270,7 +292,7 @@ def reassigned(
         target_replicas=target,
         original_replicas=partition.original_replicas or partition.replicas,
     )
-    return _versioned(partition, _completed(after, live))
+    return _with_next_epochs(partition, _finish_reassignment(after, live))
 
 
 def reassignment_cancelled(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo:
@@ -282,32 +304,40 @@ def reassignment_cancelled(partition: PartitionInfo, live: Collection[int]) -> P
     original = partition.original_replicas
     if not original:
         return partition
-    needed = _without(partition.possibly_complete, original)
-    if needed and not _among(_available(partition, live), _among(original, partition.isr)):
+    possibly_complete_new_replicas = _without(partition.possibly_complete, original)
+    if possibly_complete_new_replicas and not _among(
+        _available(partition, live), _among(original, partition.isr)
+    ):
         raise InvalidRequestError(
             f"cancelling could lose records: wait until one of the original replicas {list(original)} is in sync",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
         )
-    return _versioned(partition, _reduced_to(partition, original, live))
+    return _with_next_epochs(partition, _reduced_to(partition, original, live))
 
 
 def _withdrawn(
     partition: PartitionInfo, broker_ids: Collection[int], live: Collection[int], *, intact: bool
 ) -> PartitionInfo:
-    """Takes leadership and ISR membership from brokers; intact ones stay if no live member would."""
+    """Returns the partition with these brokers removed from its leadership, ISR and log ends.
+
+    The ISR stays as it is in two cases: the partition has only one replica, or the brokers are
+    `intact` (they have lost no record) and no other ISR member is live. An only replica that is not
+    intact becomes `leader_recovering`.
+    """
     isr = _without(partition.isr, broker_ids)
     is_only_replica = len(partition.replicas) == 1
     if is_only_replica or (intact and not _among(isr, live)):
         isr = partition.isr
     return replace(
-        _with_members(partition, isr),
+        _with_isr_members(partition, isr),
         leader=NO_LEADER if partition.leader in broker_ids else partition.leader,
         log_ends=_except(partition.log_ends, broker_ids),
         leader_recovering=partition.leader_recovering or (is_only_replica and not intact),
     )
 
 
-def _online(partition: PartitionInfo, broker_ids: Collection[int]) -> PartitionInfo:
+def _marked_online(partition: PartitionInfo, broker_ids: Collection[int]) -> PartitionInfo:
+    """Returns the partition with these brokers' replicas neither offline nor missing."""
     return replace(
         partition,
         offline_replicas=_without(partition.offline_replicas, broker_ids),
@@ -315,10 +345,14 @@ def _online(partition: PartitionInfo, broker_ids: Collection[int]) -> PartitionI
     )
 
 
-def _located(
+def _with_log_location(
     partition: PartitionInfo, broker_id: int, report: ReplicaReport, known_end: int
 ) -> PartitionInfo:
-    """Records what a report says about the place of its log."""
+    """Records what a report says about the replica's log: erased, missing, or in which directory.
+
+    A missing replica is recorded with `known_end`, the offset that the partition is known to have
+    reached.
+    """
     if report.is_erased:
         return replace(partition, directories=_except(partition.directories, {broker_id}))
     if report.is_missing:
@@ -333,15 +367,20 @@ def _located(
 
 
 def _released(partition: PartitionInfo, broker_ids: Collection[int]) -> PartitionInfo:
-    """Lets missing replicas begin again, with logs on which nothing relies until they are in sync."""
+    """Lets these brokers' replicas start with empty logs.
+
+    They leave `directories` and `last_known_isr`, so nothing relies on their logs until they are in
+    sync.
+    """
     return replace(
-        _online(partition, broker_ids),
+        _marked_online(partition, broker_ids),
         directories=_except(partition.directories, broker_ids),
         last_known_isr=_without(partition.last_known_isr, broker_ids),
     )
 
 
-def _with_members(partition: PartitionInfo, isr: Collection[int]) -> PartitionInfo:
+def _with_isr_members(partition: PartitionInfo, isr: Collection[int]) -> PartitionInfo:
+    """Sets the ISR, and keeps the other possibly complete replicas in `last_known_isr`."""
     former = _without(partition.possibly_complete, isr)
     return replace(
         partition,
@@ -350,36 +389,50 @@ def _with_members(partition: PartitionInfo, isr: Collection[int]) -> PartitionIn
     )
 
 
-def _with_leader(
+def _elect_if_leaderless(
     partition: PartitionInfo, live: Collection[int], *, unclean: bool
 ) -> PartitionInfo:
+    """Elects a leader if the partition has none; returns it unchanged if it must keep waiting.
+
+    The first available ISR member is elected. Without one, the available replica with the best log
+    is elected, once the log ends that must be compared have been reported. A clean election does so
+    only if the ISR is empty and no missing log is needed.
+    """
     if partition.leader != NO_LEADER:
         return partition
     available = _available(partition, live)
     if in_sync := _among(available, partition.isr):
-        leading = replace(_with_members(partition, in_sync), leader=in_sync[0])
-        return _completed(leading, live)
+        with_leader = replace(_with_isr_members(partition, in_sync), leader=in_sync[0])
+        return _finish_reassignment(with_leader, live)
     if not available or (partition.isr and not unclean):
         return partition
     if not unclean and _needs_missing_log(partition):
         return partition
-    others = () if unclean else _without(_possibly_best(partition), partition.missing_replicas)
-    awaited = {*available, *others}
-    if len(partition.replicas) > 1 and not awaited <= partition.log_ends.keys():
+    contenders = () if unclean else _without(_possibly_best(partition), partition.missing_replicas)
+    must_report = {*available, *contenders}
+    if len(partition.replicas) > 1 and not must_report <= partition.log_ends.keys():
         return partition
-    return _completed(_led_by_best_log(partition, available), live)
+    return _finish_reassignment(_led_by_best_log(partition, available), live)
 
 
 def _needs_missing_log(partition: PartitionInfo) -> bool:
-    """Whether a missing log may have committed records that no reported log is known to have."""
+    """Returns whether a missing log may have committed records that no reported log is known to have.
+
+    Only the members of `last_known_isr` count. `missing_replicas` maps each missing replica to the
+    offset that the partition is known to have reached.
+    """
     members, missing = partition.last_known_isr, partition.missing_replicas
     ends = (partition.log_ends[replica].offset for replica in _among(members, partition.log_ends))
-    reached = max(ends, default=-1)
-    return any(reached < missing[replica] for replica in _among(members, missing))
+    highest_reported_end = max(ends, default=-1)
+    return any(highest_reported_end < missing[replica] for replica in _among(members, missing))
 
 
 def _possibly_best(partition: PartitionInfo) -> tuple[int, ...]:
-    """The replicas that may have the best log: any, unless a last known ISR member has records."""
+    """Returns the replicas that may have the best log.
+
+    They are the members of `last_known_isr` if one of those has reported a log with records, and
+    otherwise all replicas. A log without records reports the leader epoch -1.
+    """
     ends = partition.log_ends
     has_records = any(
         ends[replica].leader_epoch >= 0 for replica in _among(partition.last_known_isr, ends)
@@ -388,16 +441,22 @@ def _possibly_best(partition: PartitionInfo) -> tuple[int, ...]:
 
 
 def _led_by_best_log(partition: PartitionInfo, available: tuple[int, ...]) -> PartitionInfo:
+    """Makes the available replica with the best log the recovering leader and the only ISR member.
+
+    The best log reaches the offsets that are known to be committed, then has the highest leader
+    epoch, and then is the longest. A log's epoch is that of its last record, or a later one in
+    which it was in sync. If no replica has reported its log end, the first available one leads.
+    """
     ends = {
         replica: partition.log_ends[replica] for replica in _among(available, partition.log_ends)
     }
-    # A log emptied by retention has no last epoch, but everything below its end was committed.
-    committed = max((end.offset for end in ends.values() if end.leader_epoch < 0), default=0)
+    # A log emptied by retention has the leader epoch -1, but everything below its end was committed.
+    committed_offset = max((end.offset for end in ends.values() if end.leader_epoch < 0), default=0)
     epochs = {replica: max(end.leader_epoch, end.synced_epoch) for replica, end in ends.items()}
     leader = max(
         ends,
         key=lambda replica: (
-            ends[replica].offset >= committed,
+            ends[replica].offset >= committed_offset,
             epochs[replica],
             ends[replica].offset,
         ),
@@ -406,15 +465,19 @@ def _led_by_best_log(partition: PartitionInfo, available: tuple[int, ...]) -> Pa
     # After a database rebuild the logs know higher epochs than the metadata.
     epoch = max([partition.leader_epoch, *epochs.values()])
     return replace(
-        _with_members(partition, {leader}),
+        _with_isr_members(partition, {leader}),
         leader=leader,
         leader_epoch=epoch,
         leader_recovering=True,
     )
 
 
-def _completed(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo:
-    """Ends a reassignment once the new replicas are in sync and no redundancy would be lost."""
+def _finish_reassignment(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo:
+    """Ends an ongoing reassignment once the added replicas are in sync and no redundancy would be lost.
+
+    The target must have as many in-sync replicas as the original set has, or be wholly in sync, and
+    it must have at least one. Otherwise the partition is returned unchanged.
+    """
     target = partition.target_replicas
     if (
         not target
@@ -431,6 +494,10 @@ def _completed(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo
 def _reduced_to(
     partition: PartitionInfo, replicas: tuple[int, ...], live: Collection[int]
 ) -> PartitionInfo:
+    """Ends a reassignment with `replicas` as the partition's replicas, and forgets all others.
+
+    If the leader is among those removed, a clean election follows.
+    """
     removed = _without(partition.replicas, replicas)
     after = replace(
         partition,
@@ -440,12 +507,18 @@ def _reduced_to(
         leader=partition.leader if partition.leader in replicas else NO_LEADER,
         log_ends=_except(partition.log_ends, removed),
     )
-    after = _released(_with_members(after, after.isr), removed)
-    return _with_leader(after, live, unclean=False)
+    after = _released(_with_isr_members(after, after.isr), removed)
+    return _elect_if_leaderless(after, live, unclean=False)
 
 
-def _versioned(before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
-    # A leader of the previous release reports neither its directory nor a flush.
+def _with_next_epochs(before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
+    """Returns `after` with the epochs that its change from `before` calls for.
+
+    Any change raises the partition epoch, except one of `directories` alone. A change of the leader
+    also raises the leader epoch, and discards the reported log ends.
+    """
+    # A leader of the previous release reports neither its directory nor the flush that releases
+    # missing replicas. So they are released at once under a leader without a directory.
     if after.missing_replicas and after.leader not in (NO_LEADER, *after.directories):
         after = _released(after, after.missing_replicas)
     if after == before:
@@ -460,6 +533,7 @@ def _versioned(before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
 
 
 def _check_leader(partition: PartitionInfo, change: IsrChange) -> None:
+    """Raises unless the ISR change comes from the current leader, in the current leader epoch."""
     if change.leader_epoch < partition.leader_epoch:
         raise StaleLeaderEpochError(
             f"leader epoch {change.leader_epoch} is stale; the current epoch is {partition.leader_epoch}",

@@ -25,10 +25,12 @@ def check_replica_count(count: int, max_replicas: int | None) -> None:
 
 
 def check_unused_factor(factor: int) -> None:
-    """Validates the replication factor of a coordinated topic, which need not fit the cluster.
+    """Validates the replication factor of a coordinated topic.
+
+    Such a topic has no replicas, so its factor may exceed the number of brokers.
 
     Raises:
-        InvalidRequestError: No topic could have it (INVALID_REPLICATION_FACTOR).
+        InvalidRequestError: No topic could have this factor (INVALID_REPLICATION_FACTOR).
     """
     if factor < 1 and factor != -1:
         raise _invalid_factor(
@@ -64,9 +66,11 @@ def spread(
     fixed_followers: bool = False,
     drained: Collection[int] = (),
 ) -> dict[int, tuple[int, ...]]:
-    """Assigns replicas of `count` partitions: leaders round-robin, followers shifted each round.
+    """Returns the replicas of `count` new partitions, by partition number.
 
-    Each follower goes to a rack that has the fewest of the partition's replicas.
+    The brokers form a ring in which racks alternate. Leaders are assigned round-robin along the
+    ring, and the followers shift with each round. Each follower goes to a rack that has the fewest
+    of the partition's replicas.
 
     Args:
         brokers: the live ones; stateless ones get no replica.
@@ -74,17 +78,20 @@ def spread(
             broker.
         fixed_followers: gives all partitions of a leader the same followers. A broker then hosts
             the partitions of few leaders, so its WAL files need few commit requests.
-        drained: brokers that are being retired. They get replicas only if the others are too few,
-            as do those that are held back.
+        drained: brokers that are being retired. They get replicas only if the others are too few.
+            The same holds for brokers that are *held back*: withdrawn because clients may be unable
+            to use them.
 
     Raises:
         InvalidRequestError: fewer brokers than replicas (INVALID_REPLICATION_FACTOR).
     """
-    able = [broker for broker in brokers if not broker.is_stateless]
-    staying = [broker for broker in able if broker.broker_id not in drained]
-    usable = [broker for broker in staying if not broker.is_held_back]
-    enough = (choice for choice in (usable, staying) if 0 < replication_factor <= len(choice))
-    ring = rack_alternated(next(enough, able))
+    with_disk = [broker for broker in brokers if not broker.is_stateless]
+    not_drained = [broker for broker in with_disk if broker.broker_id not in drained]
+    preferred = [broker for broker in not_drained if not broker.is_held_back]
+    large_enough_sets = (
+        choice for choice in (preferred, not_drained) if 0 < replication_factor <= len(choice)
+    )
+    ring = rack_alternated(next(large_enough_sets, with_disk))
     if not 0 < replication_factor <= len(ring):
         problem = (
             f"replication factor {replication_factor} is not possible with {len(ring)} live brokers"

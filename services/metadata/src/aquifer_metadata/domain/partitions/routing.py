@@ -1,6 +1,9 @@
-"""Raises a diskless partition's leader epoch whenever clients should use another broker, as Kafka's clients expect.
+"""Raises a diskless partition's leader epoch whenever clients should use another broker.
 
-Some clients ignore a new leader that has the old epoch, or keep their preferred replica for fetches (KIP-392).
+Clients of a diskless partition are sent to a broker in their own zone. That broker can change when
+brokers come or go, even if the partition's leader stays. Kafka's clients expect a new epoch then:
+some ignore a new leader that has the old epoch, or keep their preferred replica for fetches
+(KIP-392).
 """
 
 from collections.abc import Collection
@@ -31,8 +34,14 @@ class Routing:
         ]
 
     def coordinated(self, topic: str, before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
-        """Returns `after`, in a new leader epoch if the broker of any zone has changed."""
-        if _lacks_signal(before, after) and self.reroutes(topic, after.partition, after.leader):
+        """Returns a coordinated partition's new state `after`, with the leader epoch that it needs.
+
+        The epoch is raised if the clients of any zone get another broker, unless the change from
+        `before` has raised it already.
+        """
+        if _has_leader_in_same_epoch(before, after) and self.reroutes(
+            topic, after.partition, after.leader
+        ):
             return _in_next_epoch(after)
         return after
 
@@ -46,11 +55,18 @@ class Routing:
     def replicated(
         self, before: PartitionInfo, after: PartitionInfo, *, is_diskless: bool
     ) -> PartitionInfo:
-        """Does the same for a leader-based partition. Any leader that has withdrawn gives way to an in-sync replica."""
+        """Returns a replicated partition's new state `after`, with the leader and epoch that it needs.
+
+        A leader that has withdrawn gives way to a serving in-sync replica, if there is one.
+        Otherwise a leader-based partition (`is_diskless`) gets a new leader epoch if the clients of
+        any zone get another broker, unless the change from `before` has raised the epoch already.
+        """
         if after.leader in self._withdrawn and self._serving.intersection(after.isr):
             return leadership.elected(after, self._serving, unclean=False)
-        moves = (zone_leader(before, old) != zone_leader(after, new) for old, new in self._zones)
-        if is_diskless and _lacks_signal(before, after) and any(moves):
+        zone_broker_changes = (
+            zone_leader(before, old) != zone_leader(after, new) for old, new in self._zones
+        )
+        if is_diskless and _has_leader_in_same_epoch(before, after) and any(zone_broker_changes):
             return _in_next_epoch(after)
         return after
 
@@ -58,6 +74,10 @@ class Routing:
 def _zones(
     before: Collection[BrokerInfo], after: Collection[BrokerInfo], *, coordinated: bool
 ) -> set[_Zone]:
+    """Returns, for each zone and listener, the ids of its serving brokers before and after a change.
+
+    `coordinated` selects the brokers that serve coordinated partitions.
+    """
     before, after = (serving(brokers, coordinated=coordinated) for brokers in (before, after))
     zones: set[_Zone] = set()
     for listener in {
@@ -68,7 +88,7 @@ def _zones(
     return zones
 
 
-def _lacks_signal(before: PartitionInfo, after: PartitionInfo) -> bool:
+def _has_leader_in_same_epoch(before: PartitionInfo, after: PartitionInfo) -> bool:
     return after.leader != NO_LEADER and after.leader_epoch == before.leader_epoch
 
 

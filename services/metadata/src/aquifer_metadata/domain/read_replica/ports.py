@@ -22,10 +22,12 @@ class ReadReplicaState(NamedTuple):
 
 
 class RecentReport(NamedTuple):
-    """The encoded report of a broker of Apache Kafka, and the most time that can have passed since it was measured.
+    """The encoded report of a broker of Apache Kafka.
 
-    `age_ms` also covers the reports of the other running brokers that have those topics.
-    `topic_ids` are the requested topics that belong to the broker's cluster.
+    Attributes:
+        age_ms: The most time that can have passed since the report was measured. It also covers the
+            reports of the other running brokers that have the topics in `topic_ids`.
+        topic_ids: The requested topics that belong to the broker's cluster.
     """
 
     report: bytes
@@ -48,8 +50,9 @@ class ReadReplicaSource(Protocol):
     async def recent_reports(
         self, topic_ids: Sequence[KafkaUuid], within_ms: int
     ) -> list[RecentReport]:
-        """Returns the reports that arrived within that time from the brokers of Apache Kafka that
-        have one of the topics.
+        """Returns the reports of the Apache Kafka brokers that have one of the topics.
+
+        Only reports that arrived in the last `within_ms` count.
         """
 
 
@@ -66,9 +69,10 @@ class ReadReplicaStore(Protocol):
         topics: Sequence[SourceTopic],
         floors: Sequence[EpochFloor],
     ) -> int:
-        """Removes, adds and extends topics, raises leader epochs, and returns the cluster version.
+        """Changes the read replica's topics, and returns the cluster version.
 
-        See `AlterReplicaTopics`.
+        It removes the topics in `removed`, adds or extends those in `topics`, and raises leader
+        epochs to the minimums in `floors`. See `AlterReplicaTopics`.
         """
 
     async def report(self, report: bytes) -> None:

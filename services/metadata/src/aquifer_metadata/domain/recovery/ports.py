@@ -150,11 +150,15 @@ class RecoveryStore(Protocol):
         skip_unchanged: bool = False,
         is_awaited: bool = False,
     ) -> Export:
-        """Returns a new sequence number and the manifest, which is empty if nothing should be stored."""
+        """Returns a new sequence number and the encoded cluster manifest.
+
+        The manifest is empty if nothing should be stored.
+        """
 
     async def require_exports(self, stored_sequences: Mapping[str, int]) -> None:
-        """Marks the database as outdated, and raises, if the bucket has a manifest of its cluster
-        that it has not exported.
+        """Checks that this database has exported the manifests of its cluster that the bucket has.
+
+        If it has not, the database is marked as outdated and the call raises.
         """
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
@@ -167,7 +171,7 @@ class RecoveryStore(Protocol):
         """Returns the version and the `read_files` of each rebuild, the latest first."""
 
     async def forget_read_wal_files(self) -> None:
-        """Forgets those of all rebuilds."""
+        """Forgets the `read_files` of all rebuilds."""
 
     async def report(self, report: LogReport) -> ReportResult:
         """Checks a starting broker's logs. The last expected report completes a recovery."""
@@ -180,7 +184,7 @@ class RebuiltSegments(Protocol):
         """Returns the indexes of the partitions that have segments."""
 
     async def append(self, runs: Sequence[Sequence[RemoteLogSegmentMetadata]]) -> Sequence[int]:
-        """Records runs of segments as finished, and returns the indexes of those that it took."""
+        """Records runs of segments as finished, and returns the indexes of the runs that it recorded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -194,13 +198,16 @@ class TrashedEnd:
 
 
 class KeptStartCopies(Protocol):
-    """Exports and restores the fates of deleted records. Errors are those of `ClusterRecoveryService`."""
+    """Exports and restores kept starts, which record the grace periods of deleted records.
+
+    Errors are those of `ClusterRecoveryService`.
+    """
 
     def export(self) -> AsyncIterator[tuple[str, bytes]]:
-        """Yields the cluster's id with each page."""
+        """Yields the encoded kept starts in pages, each with the cluster's id."""
 
     async def restore(self, page: bytes, *, is_own: bool, trashed: Collection[KafkaUuid]) -> None:
-        """Adds the fates in a page; see `RestoreKeptStartsRequest`."""
+        """Merges an exported page into the database's kept starts; see `RestoreKeptStartsRequest`."""
 
     async def record_trashed_ends(self, ends: Sequence[TrashedEnd]) -> None:
         """Replaces what is recorded of these partitions."""
