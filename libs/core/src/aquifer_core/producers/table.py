@@ -2,6 +2,10 @@
 
 A dictionary of numbers and bytes takes a seventh of the memory of entry objects, and the garbage
 collector does not visit it.
+
+A producer's last row is its *own row*, which has the fields of a `ProducerSnapshotEntry` and so
+describes its last batch. Before it come rows for its earlier batches, and then possibly one with
+the outcome of its open transaction. Those have their *kind* in place of the coordinator epoch.
 """
 
 import struct
@@ -62,16 +66,19 @@ class ProducerTable:
         return self._size_bytes
 
     def load(self, snapshot: bytes, opened: dict[int, int]) -> Iterator[None]:
-        """Fills an empty table, and yields between short steps.
+        """Fills an empty table from a snapshot, and yields between short steps.
 
-        `opened` gets the first offset of each producer's open transaction.
+        It adds the first offset of each open transaction to `opened`, by producer id.
         """
         table, oldest_ms = self._rows, _NEVER_MS
-        for count, (producer_id, rows, time_ms, first) in enumerate(split_producers(snapshot), 1):
+        for count, (producer_id, rows, time_ms, txn_first_offset) in enumerate(
+            split_producers(snapshot), 1
+        ):
             table[producer_id] = rows
-            if first >= 0:
-                opened[producer_id] = first
+            if txn_first_offset >= 0:
+                opened[producer_id] = txn_first_offset
             elif opened:
+                # A producer can occur several times, and its last entry counts.
                 opened.pop(producer_id, None)
             oldest_ms = min(oldest_ms, time_ms)
             if not count % _PRODUCERS_PER_STEP:
@@ -79,13 +86,13 @@ class ProducerTable:
         self.oldest_ms, self._size_bytes = oldest_ms, sum(map(len, table.values()))
 
     def read(self, producer_id: int) -> ProducerEntry | None:
-        """Returns a producer's entry. A change of it must be followed by `write`."""
+        """Returns a producer's entry, or None. A caller that changes the entry must then `write` it."""
         if (rows := self._rows.get(producer_id)) is None:
             return None
         return self._pinned.get(producer_id) or _unpack(rows)
 
     def pin(self, producer_id: int) -> ProducerEntry | None:
-        """Returns a producer's entry, which from now on is its state."""
+        """Returns a producer's entry and keeps it unpacked, so that changes to it need no `write`."""
         if (entry := self.read(producer_id)) is not None:
             self._pinned[producer_id] = entry
         return entry
@@ -118,38 +125,48 @@ class ProducerTable:
         *,
         is_transactional: bool,
     ) -> bool:
-        """Records a producer's first batch, or a further one of its epoch, without unpacking it.
+        """Records a batch directly in its producer's packed rows, and returns whether it could.
 
-        Returns False for any other.
+        That works for a producer's first batch, and for a further one in the same epoch. It returns
+        False and changes nothing if the epoch differs, or if the producer has no known batch, is
+        pinned, or has a stored transaction outcome.
         """
         first_offset, last_offset = offsets.start, offsets.stop - 1
         delta = last_offset - first_offset
+        # A row holds the sequence of the batch's last record.
         sequence = -1 if sequence < 0 else (sequence + delta) & _MAX_SEQUENCE
         if (rows := self._rows.get(producer_id)) is None:
-            begun = first_offset if is_transactional else -1
-            rows = ROW.pack(producer_id, epoch, sequence, last_offset, delta, time_ms, -1, begun)
+            txn_first = first_offset if is_transactional else -1
+            rows = ROW.pack(
+                producer_id, epoch, sequence, last_offset, delta, time_ms, -1, txn_first
+            )
             self._put(producer_id, rows, time_ms)
             return True
-        _, own_epoch, old_sequence, old_offset, old_delta, old_ms, coordinator_epoch, begun = (
+        _, own_epoch, old_sequence, old_offset, old_delta, old_ms, coordinator_epoch, txn_first = (
             ROW.unpack_from(rows, -ROW_BYTES)
         )
         if own_epoch != epoch or old_offset < 0 or producer_id in self._pinned:
             return False
-        if begun < 0:
-            begun = first_offset if is_transactional else -1
-        elif _has_outcome(rows):
+        if txn_first < 0:
+            txn_first = first_offset if is_transactional else -1
+        elif _has_outcome_row(rows):
             return False
         if old_ms > time_ms:
             self._disordered[producer_id] = None
+        # The former own row becomes that of an earlier batch, and the new own row follows it.
         added = _TWO_ROWS.pack(
             producer_id, epoch, old_sequence, old_offset, old_delta, old_ms, EARLIER_BATCH, -1,
-            producer_id, epoch, sequence, last_offset, delta, time_ms, coordinator_epoch, begun,
+            producer_id, epoch, sequence, last_offset, delta, time_ms, coordinator_epoch, txn_first,
         )  # fmt: skip
         self._put(producer_id, rows[-_KEPT_BYTES:-ROW_BYTES] + added, time_ms)
         return True
 
     def remove(self, producer_ids: Iterable[int]) -> None:
-        """Forgets producers. Their last changes stay recorded, or an earlier state of theirs could be loaded again."""
+        """Forgets producers.
+
+        Their last changes stay recorded for `take_changes`. Otherwise an earlier state of theirs
+        could be loaded again.
+        """
         if self._pinned:
             self._write_pinned()
         for producer_id in producer_ids:
@@ -161,30 +178,44 @@ class ProducerTable:
             self._rows = {}
 
     def remove_until(self, time_ms: int) -> int:
-        """Forgets the producers that have no open transaction and no later timestamp, and returns their number."""
+        """Forgets the producers whose timestamp is at most `time_ms`, and returns their number.
+
+        A producer with an open transaction is kept.
+        """
         self._write_pinned()
         if time_ms < self.oldest_ms:
             return 0
         expired, oldest_ms, unpack = [], _NEVER_MS, SUMMARY.unpack_from
         for rows in self._rows.values():
-            producer_id, own_ms, _, begun = unpack(rows, -ROW_BYTES)
-            if begun >= 0:
+            producer_id, producer_ms, _, txn_first_offset = unpack(rows, -ROW_BYTES)
+            if txn_first_offset >= 0:
                 continue
-            if own_ms <= time_ms:
+            if producer_ms <= time_ms:
                 expired.append(producer_id)
-            elif own_ms < oldest_ms:
-                oldest_ms = own_ms
+            elif producer_ms < oldest_ms:
+                oldest_ms = producer_ms
         self.oldest_ms = oldest_ms
         self.remove(expired)
         return len(expired)
 
     def snapshot(self) -> bytes:
-        """Returns the snapshot of all producers."""
+        """Returns the snapshot of all producers.
+
+        In it, no earlier batch has a later timestamp than its producer. The table's rows keep their
+        timestamps.
+        """
         self._write_pinned()
         table = self._rows
         if self._disordered:
-            capped = {key: _capped(table[key]) for key in self._disordered}
-            self._disordered = {key: None for key, rows in capped.items() if rows != table[key]}
+            capped = {
+                producer_id: _with_capped_timestamps(table[producer_id])
+                for producer_id in self._disordered
+            }
+            self._disordered = {
+                producer_id: None
+                for producer_id, rows in capped.items()
+                if rows != table[producer_id]
+            }
             table = table | capped
         return snapshot_of(table.values())
 
@@ -216,11 +247,12 @@ class ProducerTable:
                 self.write(entry)
 
 
-def _has_outcome(rows: bytes) -> bool:
+def _has_outcome_row(rows: bytes) -> bool:
     return len(rows) > ROW_BYTES and SUMMARY.unpack_from(rows, -2 * ROW_BYTES)[2] != EARLIER_BATCH
 
 
 def _pack(entry: ProducerEntry) -> bytes:
+    """Returns a producer's rows: its earlier batches, any transaction outcome, and its own row."""
     own, earlier, committed = entry.snapshot_fields()
     producer = entry.producer_id, entry.epoch
     rows = [ROW.pack(*producer, *batch, EARLIER_BATCH, -1) for batch in earlier]
@@ -232,30 +264,34 @@ def _pack(entry: ProducerEntry) -> bytes:
 
 
 def _unpack(rows: bytes) -> ProducerEntry:
-    producer_id, epoch, _, last_offset, _, own_ms, coordinator_epoch, begun = ROW.unpack_from(
-        rows, -ROW_BYTES
+    """Builds a producer's entry from its rows."""
+    producer_id, epoch, _, last_offset, _, own_ms, coordinator_epoch, txn_first_offset = (
+        ROW.unpack_from(rows, -ROW_BYTES)
     )
     entry = ProducerEntry(
         producer_id=producer_id,
         epoch=epoch,
         last_timestamp_ms=own_ms,
         coordinator_epoch=coordinator_epoch,
-        txn_first_offset=begun if begun >= 0 else None,
+        txn_first_offset=txn_first_offset if txn_first_offset >= 0 else None,
     )
     for _, _, sequence, offset, delta, time_ms, kind, _ in ROW.iter_unpack(rows):
         if offset < 0:
-            if begun >= 0 and kind in (COMMITTED, ABORTED):
+            # The row holds no batch, but may hold the open transaction's outcome.
+            if txn_first_offset >= 0 and kind in (COMMITTED, ABORTED):
                 entry.txn_committed = kind == COMMITTED
         elif last_offset >= 0:
-            first = -1 if sequence < 0 else (sequence - delta) & _MAX_SEQUENCE
-            entry.batches.append(BatchMetadata(first, sequence, offset - delta, offset, time_ms))
+            first_sequence = -1 if sequence < 0 else (sequence - delta) & _MAX_SEQUENCE
+            entry.batches.append(
+                BatchMetadata(first_sequence, sequence, offset - delta, offset, time_ms)
+            )
     return entry
 
 
-def _capped(rows: bytes) -> bytes:
-    """Lowers timestamps to the producer's own.
+def _with_capped_timestamps(rows: bytes) -> bytes:
+    """Returns a producer's rows with no timestamp later than that of its own row.
 
-    Kafka drops expired rows one by one, so a supplement must not outlive that.
+    Kafka drops expired rows one by one, and the other rows must not outlive the own row.
     """
     _, own_ms, _, _ = SUMMARY.unpack_from(rows, -ROW_BYTES)
     return b"".join(

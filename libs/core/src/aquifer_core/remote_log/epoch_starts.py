@@ -6,9 +6,9 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 
 
 class EpochStarts:
-    """The first offset of each leader epoch in the segments of one topic.
+    """The first offset of each leader epoch in the segments of one topic, by partition.
 
-    As in an election, a later epoch replaces what follows its start.
+    As in an election, a later epoch replaces the records of earlier epochs from its start on.
     """
 
     def __init__(self) -> None:
@@ -21,9 +21,13 @@ class EpochStarts:
             starts[epoch] = min(offset, starts.get(epoch, offset))
 
     def replaces(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """Whether a later epoch begins at or before a segment, so that a log with both would serve
-        none of its records.
+        """Whether a later epoch than the segment's begins at or before the segment's first offset.
+
+        A log that had both would serve none of the segment's records.
         """
         starts = self._starts[segment.topic_id_partition.partition]
-        last = max(segment.segment_leader_epochs)
-        return any(e > last and offset <= segment.start_offset for e, offset in starts.items())
+        last_epoch = max(segment.segment_leader_epochs)
+        return any(
+            epoch > last_epoch and offset <= segment.start_offset
+            for epoch, offset in starts.items()
+        )

@@ -1,7 +1,8 @@
 """Finds where leader epoch lineages diverge and how much of a segment belongs to one.
 
-After an unclean election, a remote segment may begin with records of the new leader's log and end with records
-that were given up. Its first part may be the only copy, so readers use it and stop at the divergence.
+A *lineage* is a log's leader epochs with their start offsets. After an unclean election, a remote
+segment may begin with records of the new leader's log and end with records that were given up. Its
+first part may be the only copy, so readers use it and stop at the divergence.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterable, Mapping, Sequence
@@ -32,17 +33,18 @@ def first_difference(
     first_offset: int,
     last_offset: int,
 ) -> int | None:
-    """The first offset of a range, both ends inclusive, that two lineages wrote in different
-    epochs; None when there is none.
+    """Returns the first offset in a range that two lineages assign to different epochs, or None.
+
+    Both ends of the range are inclusive.
     """
-    epochs, others = LeaderEpochCache(one), LeaderEpochCache(other)
-    borders = {
+    one_cache, other_cache = LeaderEpochCache(one), LeaderEpochCache(other)
+    epoch_starts = {
         entry.start_offset
-        for cache in (epochs, others)
+        for cache in (one_cache, other_cache)
         for entry in cache.entries_in_range(first_offset, last_offset + 1)
     }
-    for offset in sorted({first_offset, *borders}):
-        differs = epochs.epoch_for_offset(offset) != others.epoch_for_offset(offset)
+    for offset in sorted({first_offset, *epoch_starts}):
+        differs = one_cache.epoch_for_offset(offset) != other_cache.epoch_for_offset(offset)
         if differs and offset <= last_offset:
             return offset
     return None
@@ -51,26 +53,28 @@ def first_difference(
 def valid_until(
     segment: RemoteLogSegmentMetadata, lineage: Sequence[LeaderEpochEntry], offset: int
 ) -> int | None:
-    """The last offset up to which a segment matches the lineage; None if it differs at the given offset.
+    """Returns the last offset up to which a segment matches the lineage, from `offset` on.
 
-    Equal epoch and offset imply equal records.
+    Returns None if the segment lacks `offset`, or already differs there. Only epochs are compared,
+    because equal epoch and offset imply equal records.
     """
     if not segment.start_offset <= offset <= segment.end_offset:
         return None
-    differs = first_difference(
+    diverges_at = first_difference(
         lineage_entries(segment.segment_leader_epochs), lineage, offset, segment.end_offset
     )
-    if differs is None:
+    if diverges_at is None:
         return segment.end_offset
-    return differs - 1 if differs > offset else None
+    return diverges_at - 1 if diverges_at > offset else None
 
 
 def last_offset_in(
     segment: RemoteLogSegmentMetadata, lineage: Sequence[LeaderEpochEntry]
 ) -> int | None:
-    """The last offset of a segment that belongs to a lineage; None if none does.
+    """Returns the last offset of a segment that belongs to a lineage; None if none does.
 
-    Offsets below either one's first epoch are not compared: leaders forget the epochs of deleted records.
+    Offsets below the first epoch of the segment or of the lineage are not compared, because leaders
+    forget the epochs of deleted records.
     """
     if not lineage:
         return None
@@ -91,9 +95,11 @@ def has_records_of(
 def readable_until(
     segment: RemoteLogSegmentMetadata, lineage: Sequence[LeaderEpochEntry], offset: int
 ) -> int:
-    """The last offset that a read may return from a segment that was found by leader epoch and offset.
+    """Returns the last offset that a read from `offset` may return from a segment.
 
-    Without a lineage, that is the segment's end. If the lineage does not confirm the epoch, only that epoch is read.
+    The segment must have been found by leader epoch and offset. The result is where it stops
+    matching the lineage, or its end if there is no lineage. If it already differs at `offset`, the
+    result is the end of the segment's epoch that holds `offset`.
     """
     if not lineage:
         return segment.end_offset
@@ -123,7 +129,7 @@ async def batches_until(
 
 
 def _whole_batches(data: bytearray, last_offset: int) -> tuple[int, bool]:
-    """Bytes of the complete batches up to an offset, and whether a later batch follows them."""
+    """Returns the size of the leading whole batches up to an offset, and whether a later one follows."""
     size_bytes = 0
     for batch in iter_batches(data):
         if batch.last_offset > last_offset:

@@ -1,4 +1,9 @@
-"""The rules by which one remote segment takes the place of several; see docs/internals/rewriting.md."""
+"""The rules by which one remote segment takes the place of several; see docs/internals/rewriting.md.
+
+A rewrite merges or compacts *input* segments into one *output*. Metadata gives the output a
+*generation*, which is higher than that of each input. A segment that a broker copied has generation
+0.
+"""
 
 from bisect import bisect_right, insort
 from collections import defaultdict
@@ -29,11 +34,14 @@ def check_inputs(
     input_ids: Collection[KafkaUuid],
     overlapping: Sequence[RemoteLogSegmentMetadata],
 ) -> None:
-    """Checks that an output may replace these inputs, given all finished segments that share an offset with it.
+    """Checks that an output may replace the inputs with these ids.
+
+    `overlapping` holds all finished segments that share an offset with the output.
 
     Raises:
-        ConcurrentUpdateError: The inputs are not exactly those segments.
-        InvalidRequestError: The output does not have exactly their offsets and leader epochs (INVALID_SEGMENT).
+        ConcurrentUpdateError: The inputs are not exactly the overlapping segments.
+        InvalidRequestError: The output does not have exactly the inputs' offsets and leader epochs
+            (INVALID_SEGMENT).
     """
     name = f"segment {output.segment_id.id}"
     if {segment.segment_id.id for segment in overlapping} != set(input_ids):
@@ -41,44 +49,48 @@ def check_inputs(
             f"{name} cannot replace offsets {output.start_offset}-{output.end_offset},"
             " because their segments have changed; list them again"
         )
-    lineage, reached = lineage_entries(output.segment_leader_epochs), output.start_offset
+    lineage, next_offset = lineage_entries(output.segment_leader_epochs), output.start_offset
     for segment in sorted(overlapping, key=attrgetter("start_offset")):
-        if not output.start_offset <= segment.start_offset <= reached:
+        if not output.start_offset <= segment.start_offset <= next_offset:
             raise _invalid(f"{name} does not start with its inputs, or they have a gap")
         if valid_until(segment, lineage, segment.start_offset) != segment.end_offset:
             raise _invalid(f"{name} has other leader epochs than its input {segment.segment_id.id}")
         if segment.is_compacted and not output.is_compacted:
             raise _invalid(f"{name} is not marked as compacted, but its input is")
-        reached = max(reached, segment.end_offset + 1)
-    if reached != output.end_offset + 1:
-        raise _invalid(f"{name} ends at offset {output.end_offset}, its inputs at {reached - 1}")
+        next_offset = max(next_offset, segment.end_offset + 1)
+    if next_offset != output.end_offset + 1:
+        raise _invalid(
+            f"{name} ends at offset {output.end_offset}, its inputs at {next_offset - 1}"
+        )
 
 
 def outdated_segments(segments: Iterable[RemoteLogSegmentMetadata]) -> set[KafkaUuid]:
     """Returns the ids of the stored segments that later generations have replaced.
 
-    The remaining segments hold all their offsets.
+    Segments are chosen by descending generation. One that overlaps a chosen output is outdated as a
+    whole, unless some of its offsets are in no chosen segment. So the remaining segments hold all
+    offsets.
 
-    It does not matter which outputs were committed. Each had the bounds of the current segments
-    when it got its generation, and could be committed only while that was the newest. So the newest
-    wins, and whatever it touches is dropped whole.
+    It does not matter which outputs were committed. Each output had the bounds of the current
+    segments when it got its generation, and could be committed only while that generation was the
+    newest.
     """
-    kept, rewritten, losers = _Offsets(), _Offsets(), []
+    kept, kept_outputs, overlapped = _Offsets(), _Offsets(), []
     for segment in sorted(
         segments, key=lambda segment: (-segment.generation, segment.segment_id.id.raw)
     ):
-        if rewritten.overlap(segment):
-            losers.append(segment)
+        if kept_outputs.overlap(segment):
+            overlapped.append(segment)
             continue
         kept.add(segment)
         if segment.generation:
-            rewritten.add(segment)
+            kept_outputs.add(segment)
     outdated = set()
-    for loser in losers:
-        if kept.contain(loser):
-            outdated.add(loser.segment_id.id)
+    for candidate in overlapped:
+        if kept.contain(candidate):
+            outdated.add(candidate.segment_id.id)
         else:  # what replaced the rest of it has expired, or is lost
-            kept.add(loser)
+            kept.add(candidate)
     return outdated
 
 
@@ -87,10 +99,15 @@ def has_outlived(
     later: RemoteLogSegmentMetadata,
     outputs: Iterable[RemoteLogSegmentMetadata],
 ) -> bool:
-    """Whether a segment may have a value whose tombstone, or aborted data whose marker, `later` has lost.
+    """Whether `segment` may hold data whose deletion compaction has already erased from `later`.
 
-    Those go only after everything before them was compacted. So this applies if the segment was not, or if one of the
-    `outputs` from before that round was to replace it. `later` must come from its manifest.
+    Such data is a value whose tombstone, or an aborted batch whose marker, was in `later`. A log
+    with both segments would bring it back (rule R9).
+
+    Tombstones and markers are removed only after everything before them was compacted. So the risk
+    exists if `segment` was never fully compacted, or if one of the `outputs` from before the
+    erasing round was to replace it. `later` must come from its manifest, which alone has
+    `erased_after`: the generation before that round, or 0 if nothing was erased.
     """
     erased_after = later.rewrite.erased_after if later.rewrite else 0
     if not erased_after or later.end_offset <= segment.end_offset:
@@ -112,6 +129,7 @@ class _Offsets:
         self._ranges: defaultdict[int, list[range]] = defaultdict(list)
 
     def add(self, segment: RemoteLogSegmentMetadata) -> None:
+        """Adds a segment's offsets, merging them with the ranges that they overlap or adjoin."""
         for epoch, offsets in _epoch_ranges(segment):
             ranges, start, stop = self._ranges[epoch], offsets.start, offsets.stop
             while (at := bisect_right(ranges, stop, key=_START)) and ranges[at - 1].stop >= start:

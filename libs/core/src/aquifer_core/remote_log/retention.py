@@ -1,4 +1,8 @@
-"""Plans remote retention from a segment listing, following Kafka's RLMExpirationTask."""
+"""Plans remote retention from a segment listing, following Kafka's RLMExpirationTask.
+
+The *lineage* is the leader's epochs with their start offsets. A segment is *valid* if its copy has
+finished and it lies within the lineage.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
@@ -49,18 +53,18 @@ def plan_retention(
     ordered = sorted(
         {segment.segment_id: segment for segment in segments}.values(), key=_deletion_order
     )
-    touchable = _before_copies_in_progress(ordered, policy)
+    deletable = _before_copies_in_progress(ordered, policy)
     decision = _Decision(ordered, lineage, policy, now_ms)
     expired = decision.expired(
-        [segment for segment in touchable if segment.state is _State.COPY_SEGMENT_FINISHED]
+        [segment for segment in deletable if segment.state is _State.COPY_SEGMENT_FINISHED]
     )
     candidates = [
         *expired,
         *_before_lineage(
-            touchable, lineage, policy, {chosen.metadata.segment_id for chosen in expired}
+            deletable, lineage, policy, {chosen.metadata.segment_id for chosen in expired}
         ),
-        *_abandoned(touchable, policy, now_ms),
-        *_unfinished(touchable),
+        *_abandoned(deletable, policy, now_ms),
+        *_unfinished(deletable),
     ]
     return RetentionPlan(
         candidates=tuple(candidates),
@@ -70,7 +74,12 @@ def plan_retention(
 
 
 class _Decision:
-    """State of the scan over finished segments, oldest first."""
+    """Scans finished segments, oldest first, for those that the log start or a retention limit deletes.
+
+    `weights` has the sizes of the valid segments. `_excess_bytes` is how much the log still exceeds
+    its size limit, and `_chosen_until` the highest offset chosen for deletion so far.
+    `_moved_until` is the highest chosen by a time or size limit, which moves the log start.
+    """
 
     def __init__(
         self, ordered: _Segments, lineage: Mapping[int, int], policy: RetentionPolicy, now_ms: int
@@ -105,6 +114,10 @@ class _Decision:
         return moved_to if moved_to > self._policy.log_start_offset else None
 
     def expired(self, finished: _Segments) -> list[RetentionCandidate]:
+        """Returns the segments to delete, from the oldest up to the first valid one that is retained.
+
+        Segments that have no epoch in the lineage are skipped.
+        """
         chosen = []
         for segment in finished:
             if not any(epoch in self._lineage for epoch in segment.segment_leader_epochs):
@@ -116,6 +129,7 @@ class _Decision:
         return chosen
 
     def _reason(self, segment: RemoteLogSegmentMetadata) -> RetentionReason | None:
+        """Returns why a segment is to be deleted, and counts it as chosen; None if it is retained."""
         valid = segment.segment_id in self._valid
         freed_bytes = self.weights.between(self._chosen_until, segment.end_offset) if valid else 0
         if self._below_log_start(segment):
@@ -126,6 +140,7 @@ class _Decision:
         if segment.age_mark_ms <= self._cut_off_ms:
             reason = RetentionReason.RETENTION_TIME
         elif 0 < self._excess_bytes >= freed_bytes:
+            # The log is too large, and is still at least at its limit without this segment.
             reason = RetentionReason.RETENTION_SIZE
         else:
             return None
@@ -148,6 +163,11 @@ class _Weights:
     """Sizes of possibly overlapping segments; each offset counts toward the first that contains it."""
 
     def __init__(self, ordered: _Segments) -> None:
+        """Cuts the segments into pieces that do not overlap, and sums the sizes before each piece.
+
+        `ordered` must be sorted by start offset. A piece is its first and last offset, and its
+        segment.
+        """
         self._starts: list[int] = []
         self._pieces: list[tuple[int, int, RemoteLogSegmentMetadata]] = []
         covered_until = -1
@@ -166,6 +186,7 @@ class _Weights:
         return self._until(until) - self._until(after) if until > after else 0
 
     def _until(self, offset: int) -> int:
+        """Returns the estimated bytes of all offsets up to and including `offset`."""
         index = bisect_right(self._starts, offset)
         if index == 0:
             return 0
@@ -186,7 +207,8 @@ def _deletion_order(segment: RemoteLogSegmentMetadata) -> tuple[int, int, bytes]
 
 
 def _before_copies_in_progress(ordered: _Segments, policy: RetentionPolicy) -> _Segments:
-    stop = next(
+    """Returns the segments that start before the first copy in progress; all if there is none."""
+    first_copy_offset = next(
         (
             segment.start_offset
             for segment in ordered
@@ -194,7 +216,11 @@ def _before_copies_in_progress(ordered: _Segments, policy: RetentionPolicy) -> _
         ),
         None,
     )
-    return [segment for segment in ordered if stop is None or segment.start_offset < stop]
+    return [
+        segment
+        for segment in ordered
+        if first_copy_offset is None or segment.start_offset < first_copy_offset
+    ]
 
 
 def _unfinished(segments: _Segments) -> list[RetentionCandidate]:
@@ -212,15 +238,19 @@ def _unfinished(segments: _Segments) -> list[RetentionCandidate]:
 def _before_lineage(
     segments: _Segments, lineage: Mapping[int, int], policy: RetentionPolicy, chosen: set[object]
 ) -> list[RetentionCandidate]:
+    """Selects the finished segments whose epochs all precede the lineage, except the ids in `chosen`.
+
+    A segment that reaches the leader's log end is kept, because it may be the only copy.
+    """
     if not lineage:
         return []
-    earliest = min(lineage)
+    earliest_epoch = min(lineage)
     return [
         RetentionCandidate(metadata=segment, reason=RetentionReason.NOT_IN_LINEAGE)
         for segment in segments
         if segment.state is _State.COPY_SEGMENT_FINISHED
         and segment.segment_id not in chosen
-        and max(segment.segment_leader_epochs) < earliest
+        and max(segment.segment_leader_epochs) < earliest_epoch
         and segment.end_offset < policy.log_end_offset
     ]
 
@@ -228,6 +258,7 @@ def _before_lineage(
 def _abandoned(
     segments: _Segments, policy: RetentionPolicy, now_ms: int
 ) -> list[RetentionCandidate]:
+    """Selects the unfinished copies that began more than `copy_abandoned_after_ms` ago."""
     return [
         RetentionCandidate(metadata=segment, reason=RetentionReason.COPY_ABANDONED)
         for segment in segments

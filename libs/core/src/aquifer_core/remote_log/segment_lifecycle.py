@@ -91,9 +91,10 @@ def is_roll_back(reason: str) -> bool:
 
 
 def check_update(update: RemoteLogSegmentMetadataUpdate, source: RemoteLogSegmentState) -> None:
-    """Rejects an invalid transition, or the rollback of a copy that has since finished.
+    """Rejects an invalid transition from `source`, or the rollback of a copy that has since finished.
 
-    A caller that rolls back another's copy acts on possibly stale state, so the current state is checked here.
+    A rollback is a deletion whose reason says that the copy failed or was abandoned. A caller that
+    rolls back another process's copy may act on stale state, so the current state is checked here.
 
     Raises:
         InvalidStateTransitionError: metadata keys `from`, `to`, `segmentId`.
@@ -117,13 +118,13 @@ def check_update(update: RemoteLogSegmentMetadataUpdate, source: RemoteLogSegmen
 def refuse_late_deletion(
     update: RemoteLogSegmentMetadataUpdate, before: RemoteLogSegmentState
 ) -> None:
-    """Protects new copies from a delayed run of an earlier partition deletion.
+    """Refuses to start a segment's deletion for the reason that its partition is deleted.
 
-    Call it only if the partition is not being deleted.
+    Call it only if the partition is not being deleted. Such an update then comes from a delayed run
+    of an earlier partition deletion, and would delete a new copy.
 
     Raises:
-        PreconditionError: the update deletes the segment because its partition is deleted
-            (INVALID_PARTITION_TRANSITION).
+        PreconditionError: the update is of that kind (INVALID_PARTITION_TRANSITION).
     """
     deleting = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
     if (update.reason, update.state) == (PARTITION_DELETED, deleting) and before is not deleting:

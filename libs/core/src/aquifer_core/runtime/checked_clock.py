@@ -44,7 +44,11 @@ class CheckedClock:
         await self._own.sleep(seconds)
 
     def _read(self) -> tuple[int, int]:
-        """The own time and the reference, which is the own time too if they agree."""
+        """Returns the own time and the current reference time, in milliseconds.
+
+        If the two agree within the tolerance, or there is no reference, both values are the own
+        time.
+        """
         own_ms = self._own.now_ms()
         if self._reference is None:
             return own_ms, own_ms

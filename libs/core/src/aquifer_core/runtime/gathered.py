@@ -24,7 +24,11 @@ type _Turn = asyncio.Future[Any]
 
 
 class RequestBatcher[Q, A]:
-    """Runs batches in the callers' tasks: one caller leads each batch and the others wait.
+    """Runs batches in the callers' tasks: one caller *leads* each batch and the others wait.
+
+    A request is a *question*, and its result an *answer*. A waiting request has a future, its
+    *turn*, which resolves to its answer, or to `_LEAD` if the caller is to lead the next batch. A
+    *group* is the waiting requests that a leader sends along with its own.
 
     There is no background task to close. If a leader is cancelled, the rest of its batch retries.
     """
@@ -62,13 +66,17 @@ class RequestBatcher[Q, A]:
         self._waiting: deque[tuple[Q, _Turn]] = deque()
 
     async def answer(self, question: Q) -> A:
-        """Submit a request and return its result, or raise its error."""
+        """Submit a request and return its result, or raise its error.
+
+        The caller leads a batch if there is room for another leader. Otherwise it waits until a
+        leader has answered the request, or has made this caller the next leader.
+        """
         if self._leaders < self._max_calls:
             self._leaders += 1
         else:
-            answered: Any = await self._turn(question)
-            if answered is not _LEAD:
-                return answered  # type: ignore[no-any-return]
+            answer_or_lead: Any = await self._turn(question)
+            if answer_or_lead is not _LEAD:
+                return answer_or_lead  # type: ignore[no-any-return]
         if self._slot is not None:
             return await self._lead_in_slot(question, self._slot)
         try:
@@ -78,13 +86,14 @@ class RequestBatcher[Q, A]:
             self._hand_over()
 
     async def _turn(self, question: Q) -> Any:
-        """Waits for a response, or for being the next to lead."""
+        """Queues a request, and returns its answer, or `_LEAD` if the caller is to lead next."""
         turn: _Turn = asyncio.get_running_loop().create_future()
         self._waiting.append((question, turn))
         try:
             return await turn
         except asyncio.CancelledError:
-            # Otherwise the future is cancelled and later skipped in the queue.
+            # A caller that was made leader just before its cancellation must pass that on. If the
+            # future was still pending, it is cancelled, and the queue skips it later.
             if not turn.cancelled() and turn.exception() is None and turn.result() is _LEAD:
                 self._hand_over()
             raise
@@ -92,7 +101,11 @@ class RequestBatcher[Q, A]:
     async def _lead_in_slot(
         self, question: Q, slot: Callable[[], AbstractAsyncContextManager[object]]
     ) -> A:
-        """Leads only until it has a slot, so that the next batch can gather during the call."""
+        """Leads a batch whose call needs a slot of the shared limit, and returns the leader's answer.
+
+        Leadership is handed over as soon as the slot is acquired, so that the next batch can gather
+        during the call.
+        """
         async with AsyncExitStack() as stack:
             try:
                 await self._wait_for_more()
@@ -109,6 +122,11 @@ class RequestBatcher[Q, A]:
                     self._hand_over()
 
     async def _send(self, question: Q, group: Sequence[tuple[Q, _Turn]]) -> A:
+        """Sends the leader's question with its group, answers the group, and returns the leader's answer.
+
+        If the leader is cancelled, the group's unanswered requests return to the front of the
+        queue.
+        """
         self._recent_batch_size = max(len(group), self._recent_batch_size // 2)
         if not group:
             return (await self._ask([question]))[0]
@@ -123,7 +141,12 @@ class RequestBatcher[Q, A]:
         return own.result()  # type: ignore[no-any-return]
 
     async def _wait_for_more(self) -> None:
-        """Wait for more requests: longer after large batches, one iteration after a lone request."""
+        """Yields to the event loop until the batch is full, or requests have stopped arriving.
+
+        It first sleeps for `gather_s`, if the batch is not full. The number of idle iterations that
+        it waits grows with the size of recent batches, from one after a lone request. The leader's
+        own request takes one place in the batch.
+        """
         if len(self._waiting) < self._max_batch_size - 1 and (gather_s := self._gather_s()):
             await asyncio.sleep(gather_s)
         idle_left = max_idle = 1 + min(self._recent_batch_size, _MAX_IDLE_ITERATIONS)
@@ -138,7 +161,10 @@ class RequestBatcher[Q, A]:
                 return
 
     def _group(self) -> list[tuple[Q, _Turn]]:
-        """Take waiting requests in FIFO order, skipping cancelled ones."""
+        """Removes and returns the oldest waiting requests that fit a batch beside the leader's own.
+
+        Cancelled requests are dropped.
+        """
         group: list[tuple[Q, _Turn]] = []
         while self._waiting and len(group) < self._max_batch_size - 1:
             question, turn = self._waiting.popleft()
@@ -147,7 +173,10 @@ class RequestBatcher[Q, A]:
         return group
 
     async def _settle(self, group: Sequence[tuple[Q, _Turn]]) -> None:
-        """Delivers the result or error to each request of a batch."""
+        """Makes the call for a batch, and delivers the result or error to each request.
+
+        If one request may have caused the error, each half of the batch is retried separately.
+        """
         try:
             answers = await self._ask([question for question, _ in group])
         except Exception as error:
@@ -165,7 +194,7 @@ class RequestBatcher[Q, A]:
                     turn.set_result(answer)
 
     def _hand_over(self) -> None:
-        """Make the first waiter the leader, or free the slot if there is none."""
+        """Make the first waiter the leader, or give up the leader's place if there is none."""
         while self._waiting:
             _, turn = self._waiting.popleft()
             if not turn.done():

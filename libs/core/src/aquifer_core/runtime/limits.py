@@ -49,6 +49,7 @@ class TokenBucket:
         self.rate = rate
 
     def _refill(self) -> None:
+        """Add the tokens earned since the last refill, up to the burst size."""
         now_s = self._now_s()
         if self.rate is None:
             self._tokens = 0.0
@@ -78,6 +79,7 @@ class WeightedSemaphore:
     def try_acquire(self, weight: int = 1, key: Hashable = None) -> bool:
         """Acquire only if that needs no waiting."""
         queues = self._queues
+        # A request may overtake only the low-priority queue, and only if it is not low-priority too.
         is_behind = queues and (key is LOW_PRIORITY or self._next_key() is not LOW_PRIORITY)
         if is_behind or not self._fits(weight):
             return False
@@ -111,6 +113,7 @@ class WeightedSemaphore:
         try:
             await granted.wait()
         except BaseException:
+            # A request that has left the queue was granted, so its permit must be returned.
             if not self.cancel(granted.set, key):
                 self.release(weight)
             raise
@@ -143,6 +146,7 @@ class WeightedSemaphore:
             queue = self._queues.pop(key)
             weight, granted = queue.popleft()
             if queue:
+                # Reinserting moves the key behind all others.
                 self._queues[key] = queue
             self._take(weight)
             granted()

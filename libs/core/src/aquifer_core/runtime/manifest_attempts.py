@@ -12,10 +12,11 @@ STORED_SEQUENCE: Final = "storedSequence"
 
 
 class ManifestAttempts:
-    """The attempts to get one change into the bucket.
+    """The attempts to get one change into a cluster manifest in the bucket.
 
-    Each attempt asks for a new manifest, because the metadata service cannot tell it from a new
-    change. The manifest that the first attempt has asked for is enough, however.
+    Manifests have rising sequence numbers. Each attempt asks for a new manifest, because the
+    metadata service cannot tell a retry from a new change. The manifest that the first attempt has
+    asked for is enough, however.
     """
 
     def __init__(self) -> None:
@@ -23,7 +24,11 @@ class ManifestAttempts:
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
-        """Suppresses the attempt's error if it shows that the manifest of the first attempt has been stored."""
+        """Wraps one attempt, and suppresses its error if the first attempt's manifest has been stored.
+
+        The error's metadata has the sequence that the attempt waited for, and the one stored so
+        far.
+        """
         try:
             yield
         except UnavailableError as error:

@@ -11,14 +11,14 @@ _POLLS: Final = Backoff.between(0.05, 1.0)
 
 
 async def while_it_changes[T](look: Callable[[], Awaitable[T]]) -> T:
-    """Asks what is left until nothing is, or until the answer has been the same for half a minute.
+    """Polls `look` for the remaining work until it is empty, or unchanged for half a minute.
 
-    Returns the last answer.
+    Returns the last result of `look`.
     """
-    now_s, turn = asyncio.get_running_loop().time, 0
-    left, changed_s = await look(), now_s()
-    while left and now_s() - changed_s < _PATIENCE_S:
-        await asyncio.sleep(_POLLS.delay_s(turn := turn + 1))
-        if (found := await look()) != left:
-            left, changed_s = found, now_s()
-    return left
+    now_s, polls = asyncio.get_running_loop().time, 0
+    remaining, changed_s = await look(), now_s()
+    while remaining and now_s() - changed_s < _PATIENCE_S:
+        await asyncio.sleep(_POLLS.delay_s(polls := polls + 1))
+        if (latest := await look()) != remaining:
+            remaining, changed_s = latest, now_s()
+    return remaining

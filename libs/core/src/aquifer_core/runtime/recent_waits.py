@@ -17,24 +17,25 @@ class RecentWaits:
         self._samples: deque[tuple[float, float]] = deque(maxlen=round(WINDOW_S / _SAMPLE_GAP_S))
 
     def note(self, wait_s: float) -> None:
-        """Takes a wait that has just ended, whatever its outcome, or a sample of one that goes on."""
+        """Records a wait that has just ended, whatever its outcome, or a sample of one that goes on."""
         now_s = time.monotonic()
         if not self._samples or now_s - self._samples[-1][0] >= _SAMPLE_GAP_S:
             self._samples.append((now_s, wait_s))
 
     def median_s(self) -> float:
-        """Returns the median of the last 15 s, or that of the last 5 s if that is lower.
+        """Returns the median wait of the last 15 s, or that of the last 5 s if that is lower.
 
-        It is 0 for a few waits or a short burst.
+        Returns 0 if there are fewer than three samples, none in the last 5 s, or only a short
+        burst: all of them in the last 7.5 s.
         """
-        longer, shorter = self._since(WINDOW_S), self._since(WINDOW_S / 3)
+        whole_window, last_third = self._since(WINDOW_S), self._since(WINDOW_S / 3)
         if (
-            len(longer) < _MIN_SAMPLES
-            or not shorter
-            or len(self._since(WINDOW_S / 2)) == len(longer)
+            len(whole_window) < _MIN_SAMPLES
+            or not last_third
+            or len(self._since(WINDOW_S / 2)) == len(whole_window)
         ):
             return 0.0
-        return min(statistics.median(longer), statistics.median(shorter))
+        return min(statistics.median(whole_window), statistics.median(last_third))
 
     def _since(self, ago_s: float) -> list[float]:
         since_s = time.monotonic() - ago_s

@@ -21,19 +21,24 @@ _LONG_MAX: Final = 2**63 - 1
 
 
 class BatchFilter:
-    """One pass of compaction. Call `index` with the dirty batches, then `filter` with every batch from the log's start.
+    """One round of compaction.
+
+    Call `index` with the dirty batches (those not compacted yet), and then `filter` with every
+    batch from the log's start.
 
     Tombstones, and markers of transactions without remaining batches, go in two steps (KIP-534):
     one round writes a delete horizon into the batch, and a round after that time removes them.
 
-    The last committed record stays even if it is an expired tombstone. Kafka never compacts its active segment, so
-    applications load a topic until they have seen that record. Show the filter with `note_records` where it may be.
+    The last committed record stays even if it is an expired tombstone. Kafka never compacts its
+    active segment, so applications load a topic until they have seen that record. Call
+    `note_records` with later batches, so that the filter knows which batch has that record.
 
     Attributes:
-        end_offset: Records below it are indexed. `index` lowers it if the map fills up.
+        end_offset: Records below it are indexed. `index` lowers it if the map of keys fills up.
         next_horizon_ms: The earliest delete horizon that is still pending.
         has_erased: `filter` has removed a tombstone or marker.
-        last_batch_offset: The base offset of the last batch with committed records that it has been shown; -1 for none.
+        last_batch_offset: The base offset of the last batch with committed records that the filter
+            has seen; -1 for none.
     """
 
     def __init__(
@@ -64,7 +69,7 @@ class BatchFilter:
         # Capped so that timestamp deltas from the horizon fit in 64 bits.
         self._new_horizon_ms = min(now_ms + delete_retention_ms, _LONG_MAX // 2)
         self._latest = OffsetMap(0, 0)
-        self._open_transactions: set[int] = set()
+        self._producers_with_kept_data: set[int] = set()
 
     def index(self, batches: Iterable[RecordBatch], start_offset: int, max_bytes: int) -> None:
         """Records the latest committed offset of each key from `start_offset` on."""
@@ -72,7 +77,10 @@ class BatchFilter:
         self.index_more(batches, start_offset)
 
     def index_more(self, batches: Iterable[RecordBatch], start_offset: int) -> None:
-        """Continues `index` with later batches."""
+        """Adds the keys of later batches to the map that `index` began.
+
+        If the map fills up, `end_offset` is lowered to the first record that does not fit.
+        """
         for batch in batches:
             if batch.base_offset >= self.end_offset:
                 return
@@ -84,9 +92,10 @@ class BatchFilter:
                     return
 
     def note_records(self, batch: RecordBatch) -> bool:
-        """Returns whether a batch has committed records, and if so lets the tombstones of earlier batches expire.
+        """Returns whether a batch has committed records, and if so raises `last_batch_offset` to it.
 
-        The batch may lie beyond `end_offset`, but it must be durable and below the last stable offset.
+        A tombstone that ends an earlier batch is then not the last record, and may expire. The
+        batch may lie beyond `end_offset`, but it must be durable and below the last stable offset.
         """
         if batch.is_control or not batch.record_count or self._is_aborted(batch):
             return False
@@ -94,31 +103,38 @@ class BatchFilter:
         return True
 
     def filter(self, batch: RecordBatch) -> RecordBatch | None:
-        """Returns the same batch, a rewritten one with the same offset range, or None to drop it."""
+        """Returns the same batch, a rewritten one with the same offset range, or None to drop it.
+
+        A marker stays as long as any batch of its transaction does. A batch that must stay although
+        none of its records do is emptied.
+        """
         if batch.base_offset >= self.end_offset:
             return batch
         epoch, last_offset = self._producers.get(batch.producer_id, (None, -1))
         # Replicas rebuild producer state from a producer's last batch, and consumers need the
         # log's last batch to advance to the high watermark (KAFKA-20452).
-        required = batch.next_offset >= self._high_watermark or (
+        must_stay = batch.next_offset >= self._high_watermark or (
             batch.producer_epoch == epoch and batch.last_offset >= last_offset
         )
         if batch.is_control:
-            has_data = batch.producer_id in self._open_transactions
-            self._open_transactions.discard(batch.producer_id)
-            return batch if has_data or required else self._retain(batch)
+            transaction_has_data = batch.producer_id in self._producers_with_kept_data
+            self._producers_with_kept_data.discard(batch.producer_id)
+            return batch if transaction_has_data or must_stay else self._retain(batch)
         kept = None if self._is_aborted(batch) else self._retain(batch)
-        if kept is None and required:
+        if kept is None and must_stay:
             kept = (
                 rebuild_batch(batch, b"", codec=CompressionCodec.NONE, record_count=0)
                 if batch.record_count
                 else batch
             )
         if kept is not None and batch.is_transactional:
-            self._open_transactions.add(batch.producer_id)
+            self._producers_with_kept_data.add(batch.producer_id)
         return kept
 
     def _is_aborted(self, batch: RecordBatch) -> bool:
+        """Whether a batch belongs to an aborted transaction."""
+        # The entry before `index` is the producer's last abort that began at or before the batch,
+        # if it is this producer's at all.
         index = bisect_right(self._aborted, (batch.producer_id, batch.base_offset, _LONG_MAX))
         if not (index and batch.is_transactional):
             return False
@@ -126,44 +142,51 @@ class BatchFilter:
         return producer_id == batch.producer_id and batch.base_offset < marker_offset
 
     def _retain(self, batch: RecordBatch, new_horizon_ms: int | None = None) -> RecordBatch | None:
+        """Returns the batch without superseded records and expired deletions; None if no record is left.
+
+        Deletions are tombstones and transaction markers. If the batch has one but no delete
+        horizon, the method starts again with `new_horizon_ms`, which becomes the rewritten batch's
+        base timestamp. Updates `next_horizon_ms` and `has_erased`.
+        """
         # A tombstone may expire only once it is indexed, or an older value would outlive it.
-        indexed, control = batch.next_offset <= self.end_offset, batch.is_control
+        is_indexed, is_control = batch.next_offset <= self.end_offset, batch.is_control
         has_horizon = batch.has_delete_horizon
-        expired = indexed and has_horizon and batch.base_timestamp_ms <= self._now_ms
+        is_expired = is_indexed and has_horizon and batch.base_timestamp_ms <= self._now_ms
         base_ms = batch.base_timestamp_ms if new_horizon_ms is None else new_horizon_ms
-        ends_log = not control and batch.base_offset >= self.last_batch_offset
-        out, count, max_ms = bytearray(), 0, -1
+        is_last_data_batch = not is_control and batch.base_offset >= self.last_batch_offset
+        out, kept_count, max_ms = bytearray(), 0, -1
         for number, (offset, timestamp_ms, key, is_null, tail) in enumerate(_records(batch), 1):
-            if key is not None and not control and offset < self._latest.get(key):
+            if key is not None and not is_control and offset < self._latest.get(key):
                 continue
-            if indexed and (control or (is_null and key is not None)):
+            if is_indexed and (is_control or (is_null and key is not None)):
                 if not has_horizon and new_horizon_ms is None:
                     return self._retain(batch, self._new_horizon_ms)
-                # The last record leaves no horizon pending, or an idle log would be compacted forever.
-                if not expired:
+                # The log's last record stays after it has expired. Its horizon then does not count as
+                # pending, or an idle log would be compacted forever.
+                if not is_expired:
                     self.next_horizon_ms = min(self.next_horizon_ms, base_ms)
-                elif not (ends_log and number == batch.record_count):
+                elif not (is_last_data_batch and number == batch.record_count):
                     self.has_erased = True
                     continue
             _append_record(out, timestamp_ms - base_ms, tail)
-            count, max_ms = count + 1, max(max_ms, timestamp_ms)
-        if not count:
+            kept_count, max_ms = kept_count + 1, max(max_ms, timestamp_ms)
+        if not kept_count:
             return None
-        if count == batch.record_count and new_horizon_ms is None:
+        if kept_count == batch.record_count and new_horizon_ms is None:
             return batch
         return rebuild_batch(
             batch,
             compress_records(batch.codec, bytes(out)),
-            record_count=count,
+            record_count=kept_count,
             max_timestamp_ms=max_ms,
             delete_horizon_ms=new_horizon_ms,
         )
 
 
 def cut_batch(batch: RecordBatch, last_offset: int, omitted: Sequence[range] = ()) -> RecordBatch:
-    """Returns a batch of records that ends at an offset, which must not be below its first.
+    """Returns a copy of a data batch that ends at `last_offset`, without the `omitted` offsets.
 
-    It lacks the `omitted` ones.
+    `last_offset` must not be below the batch's first offset.
     """
     out, count, max_ms = bytearray(), 0, -1
     for offset, timestamp_ms, _, _, tail in _records(batch):
@@ -184,32 +207,45 @@ def _append_record(out: bytearray, delta_ms: int, tail: bytes) -> None:
 
 
 def _records(batch: RecordBatch) -> Iterator[tuple[int, int, bytes | None, bool, bytes]]:
-    """Yields offset, timestamp, key, whether the value is null, and the bytes after the timestamp."""
+    """Yields each record's offset, timestamp, key, whether its value is null, and its tail.
+
+    The tail is the record's bytes after the timestamp delta, which a rewrite copies unchanged.
+    """
     data = decompress_records(batch.codec, batch.records_data)
-    base_offset, base_ms, last_delta = (
+    base_offset, base_ms, last_offset_delta = (
         batch.base_offset,
         batch.base_timestamp_ms,
         batch.last_offset_delta,
     )
-    append_time = batch.timestamp_type is TimestampType.LOG_APPEND_TIME
-    end, previous = 0, -1
+    is_append_time = batch.timestamp_type is TimestampType.LOG_APPEND_TIME
+    end, previous_offset_delta = 0, -1
     try:
-        for number in range(1, batch.record_count + 1):
+        for records_read in range(1, batch.record_count + 1):
             size, at = read_varint(data, end)
             end = at + size
             delta_ms, tail_at = read_varlong(data, at + 1)
-            delta, at = read_varint(data, tail_at)
+            offset_delta, at = read_varint(data, tail_at)
             size, at = read_varint(data, at)
             key = None if size < 0 else data[at : (at := at + size)]
-            if not (at < end and previous < delta <= last_delta):
+            if not (at < end and previous_offset_delta < offset_delta <= last_offset_delta):
                 raise CorruptRecordError(f"{batch!r} has a malformed record")
-            previous = delta
-            timestamp_ms = batch.max_timestamp_ms if append_time else as_int64(base_ms + delta_ms)
-            yield base_offset + delta, timestamp_ms, key, bool(data[at] & 1), data[tail_at:end]
-            if not number % _YIELD_EVERY:
+            previous_offset_delta = offset_delta
+            timestamp_ms = (
+                batch.max_timestamp_ms if is_append_time else as_int64(base_ms + delta_ms)
+            )
+            # `data[at]` begins the value's length. Its lowest bit is the sign, which means null.
+            yield (
+                base_offset + offset_delta,
+                timestamp_ms,
+                key,
+                bool(data[at] & 1),
+                data[tail_at:end],
+            )
+            if not records_read % _YIELD_EVERY:
                 # Releases the GIL, for which the event loop would wait 5 ms after each system call.
                 time.sleep(0)
     except IndexError:
+        # The data is truncated, which the check below reports.
         end = -1
     if end != len(data):
         raise CorruptRecordError(f"the records of {batch!r} do not match its length")
