@@ -38,21 +38,22 @@ def check_successor(announced: BrokerInfo, previous: BrokerInfo) -> None:
 def with_default_mode(
     configs: Mapping[str, str], brokers: Collection[BrokerInfo]
 ) -> Mapping[str, str]:
-    """The configs of a new topic, which is coordinated by default if all registered brokers are stateless.
+    """Returns a new topic's configs, made coordinated by default if all brokers are stateless.
 
-    A stopped broker counts: a coordinated topic stays one, and must not depend on a passing outage.
+    A registered broker with a disk counts even while it is stopped. A topic stays coordinated for
+    good, so the choice must not depend on a passing outage.
 
     Raises:
         InvalidConfigurationError: The configs need a broker with a disk, and there is none.
     """
     if is_coordinated(configs) or not are_all_stateless(brokers):
         return configs
-    chosen = with_implied_mode(configs)
-    for key, fits in (
-        (DISKLESS_ENABLE, is_true(chosen, DISKLESS_ENABLE)),
-        (DISKLESS_MODE, is_coordinated(chosen)),
+    completed_configs = with_implied_mode(configs)
+    for key, suits_stateless in (
+        (DISKLESS_ENABLE, is_true(completed_configs, DISKLESS_ENABLE)),
+        (DISKLESS_MODE, is_coordinated(completed_configs)),
     ):
-        if not fits:
+        if not suits_stateless:
             remedy = f"{_ONLY_COORDINATED}; remove the setting, or add a broker with a disk"
-            raise refusal(key, chosen[key], remedy)
-    return chosen
+            raise refusal(key, completed_configs[key], remedy)
+    return completed_configs

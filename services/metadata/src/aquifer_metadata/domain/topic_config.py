@@ -64,6 +64,7 @@ def check_link_followed(name: str, before: Mapping[str, str], after: Mapping[str
 
 
 def _edited_list(value: str, change: ConfigChange) -> str:
+    """Returns a comma-separated list after an APPEND or a SUBTRACT of the items in `change`."""
     items = list_items(value)
     given = list_items(change.value or "")
     if change.operation is ConfigOperation.APPEND:

@@ -72,8 +72,9 @@ class DeletedSegment:
         configs: The configs of its topic; None if that is deleted or is Apache Kafka's.
         reason: The reason of the event that began its deletion; None if there is none.
         is_failed_copy: It was never finished, so no reader has seen it.
-        is_released: It has had its time, with its deleted topic.
-        is_below_start: It ends below the recorded start of its log, so the fate of all its records is recorded.
+        is_released: Its topic was deleted, and the topic's grace period has ended.
+        is_below_start: It ends below the recorded start of its log, so the grace periods of all its
+            records are recorded.
         uncompacted_for_ms: How long the partition's oldest segment that awaits compaction has been in the store.
         owed_ms: What is left of the grace period of its records that were deleted earlier.
     """
@@ -94,11 +95,16 @@ class DeletedSegment:
 
 
 def keep_ms(segment: DeletedSegment, rules: TrashRules) -> int:
-    """Returns how long a segment stays in the trash.
+    """Returns how long a deleted segment stays in the trash.
 
-    The inputs of a merge or a compaction skip it, because their output, which begins at the kept
-    start, was seen in the store. Any other segment of a compacted topic leaves by the time at which
-    compaction would have reached a tombstone that it has not seen.
+    A failed copy skips the trash, and so does a segment whose topic has had its grace period. So do
+    the inputs of a merge or a compaction (the reason `REPLACED`), because their output, which
+    begins at the kept start, was seen in the store.
+
+    A segment below the log start stays for what is left of its records' grace period (`owed_ms`).
+    Any other segment stays for at least a whole grace period. In a compacted topic, the stay ends
+    no later than the time by which compaction would have reached a tombstone that it has not seen
+    yet.
     """
     configs = segment.configs or {}
     if segment.is_failed_copy or segment.is_released or segment.first_word == REPLACED:
@@ -107,10 +113,12 @@ def keep_ms(segment: DeletedSegment, rules: TrashRules) -> int:
     grace_ms = max(grace_ms, segment.owed_ms)
     if "compact" not in configs.get("cleanup.policy", ""):
         return grace_ms
-    lag_ms = _LONGEST_COMPACTION_LAG_MS
+    max_compaction_lag_ms = _LONGEST_COMPACTION_LAG_MS
     with suppress(KeyError, InvalidConfigurationError):
-        lag_ms = min(lag_ms, TOPIC_DEFINITIONS[_LAG].parse(configs[_LAG]))
-    return max(0, min(grace_ms, lag_ms - segment.uncompacted_for_ms))
+        max_compaction_lag_ms = min(
+            max_compaction_lag_ms, TOPIC_DEFINITIONS[_LAG].parse(configs[_LAG])
+        )
+    return max(0, min(grace_ms, max_compaction_lag_ms - segment.uncompacted_for_ms))
 
 
 def reason_of(segment: DeletedSegment) -> TrashReason:
@@ -121,6 +129,7 @@ def reason_of(segment: DeletedSegment) -> TrashReason:
         return TrashReason.BELOW_LOG_START  # A log forgets the leader epochs below its start.
     if segment.configs is None:
         return reason
+    # The topic still exists and is not Apache Kafka's, so two of the reasons cannot be meant as such.
     if reason is TrashReason.PARTITION_DELETED:
         return TrashReason.TIERING_DISABLED
     return TrashReason.UNKNOWN if reason is TrashReason.APACHE_KAFKA else reason

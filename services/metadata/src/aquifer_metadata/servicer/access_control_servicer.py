@@ -30,6 +30,10 @@ class AccessControlServicer(AccessControlServiceServicer):
     async def SyncAccessControl(
         self, request: pb.SyncAccessControlRequest, context: object
     ) -> AsyncIterator[pb.SyncAccessControlResponse]:
+        """Streams the ACLs and credentials in parts, or nothing if the caller's cache is current.
+
+        An empty state is still sent as one part, which carries the version.
+        """
         state = await self._store.sync(request.seen_version, cached=request.cached)
         if state is None:
             return
@@ -72,6 +76,10 @@ class AccessControlServicer(AccessControlServiceServicer):
     async def SyncClientQuotas(
         self, request: pb.SyncClientQuotasRequest, context: object
     ) -> AsyncIterator[pb.SyncClientQuotasResponse]:
+        """Streams the client quotas in parts, or nothing if the caller's cache is current.
+
+        An empty state is still sent as one part, which carries the version.
+        """
         cached = request.cached_version if request.HasField("cached_version") else None
         state = await self._store.sync_quotas(cached)
         if state is None:

@@ -1,4 +1,8 @@
-"""gRPC front end of `AuditStore`."""
+"""gRPC front end of `AuditStore`, for the audit that accounts for every offset.
+
+A *gap* is a range of offsets whose records are lost. A log's *known bounds* are its last recorded
+start and end.
+"""
 
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final
@@ -14,7 +18,7 @@ from aquifer_rpc.convert.known_bounds import bounds_from_pb, bounds_to_pb
 
 from aquifer_metadata.domain.audit import AuditStore, DeclaredStart, StoredBounds
 
-_PAGE_NUMBERS: Final = 100_000
+_MAX_INTEGERS_PER_PAGE: Final = 100_000
 _MAX_CHANGED_TOPICS: Final = 100_000
 
 
@@ -27,6 +31,10 @@ class AuditServicer(AuditServiceServicer):
     async def ListChangedTopics(
         self, request: pb.ListChangedTopicsRequest, context: object
     ) -> pb.ListChangedTopicsResponse:
+        """Lists the topics that have changed since a cursor.
+
+        If they are unknown or too many, the response has no ids and `is_complete` stays false.
+        """
         cursor, topic_ids, version = await self._store.changed_topics(request.cursor)
         response = pb.ListChangedTopicsResponse(cursor=cursor, cluster_version=version)
         if topic_ids is not None and len(topic_ids) <= _MAX_CHANGED_TOPICS:
@@ -37,17 +45,22 @@ class AuditServicer(AuditServiceServicer):
     async def ListStoredOffsets(
         self, request: pb.ListStoredOffsetsRequest, context: object
     ) -> AsyncIterator[pb.ListStoredOffsetsResponse]:
+        """Streams the offsets that segments and the journal hold of each partition.
+
+        To bound the size of a message, a page ends once its `segment_runs` hold
+        `_MAX_INTEGERS_PER_PAGE` integers.
+        """
         async for partitions in self._store.stored_offsets(request.topic, _ids(request.topic_ids)):
-            page, numbers = pb.ListStoredOffsetsResponse(), 0
+            page, integers_in_page = pb.ListStoredOffsetsResponse(), 0
             for partition in partitions:
-                if numbers >= _PAGE_NUMBERS:
+                if integers_in_page >= _MAX_INTEGERS_PER_PAGE:
                     yield page
-                    page, numbers = pb.ListStoredOffsetsResponse(), 0
+                    page, integers_in_page = pb.ListStoredOffsetsResponse(), 0
                 page.partitions.add(
                     **partition._asdict()
                     | {"topic_id_partition": tip_to_pb(partition.topic_id_partition)}
                 )
-                numbers += len(partition.segment_runs)
+                integers_in_page += len(partition.segment_runs)
             yield page
 
     async def ReviseGaps(
@@ -79,6 +92,7 @@ class AuditServicer(AuditServiceServicer):
     async def RecordKnownBounds(
         self, request: pb.RecordKnownBoundsRequest, context: object
     ) -> pb.RecordKnownBoundsResponse:
+        """Records the known bounds of logs, and returns those that have losses afterwards."""
         bounds = [
             StoredBounds(
                 uuid_from_pb(reported.topic_id, "topic_id"),
@@ -97,6 +111,7 @@ class AuditServicer(AuditServiceServicer):
     async def DeclareLogStarts(
         self, request: pb.DeclareLogStartsRequest, context: object
     ) -> pb.DeclareLogStartsResponse:
+        """Records the offsets to which log starts are about to rise on purpose."""
         starts = [
             DeclaredStart(
                 uuid_from_pb(start.topic_id, "topic_id"),
@@ -120,17 +135,18 @@ class AuditServicer(AuditServiceServicer):
     async def ListEarlyDeletions(
         self, request: pb.ListEarlyDeletionsRequest, context: object
     ) -> pb.ListEarlyDeletionsResponse:
+        """Lists the offsets of segments that were deleted well before their retention time."""
         deletions = await self._store.early_deletions(
             {
-                uuid_from_pb(key, "retention_ms"): retention_ms
-                for key, retention_ms in request.retention_ms.items()
+                uuid_from_pb(topic_id, "retention_ms"): retention_ms
+                for topic_id, retention_ms in request.retention_ms.items()
             }
         )
-        previews: list[dict[str, Any]] = [
-            preview._asdict() | {"topic_id": str(preview.topic_id)} for preview in deletions
+        message_fields: list[dict[str, Any]] = [
+            deletion._asdict() | {"topic_id": str(deletion.topic_id)} for deletion in deletions
         ]
         return pb.ListEarlyDeletionsResponse(
-            partitions=[pb.EarlyDeletion(**fields) for fields in previews]
+            partitions=[pb.EarlyDeletion(**fields) for fields in message_fields]
         )
 
 

@@ -1,5 +1,8 @@
-"""Reconciles restored topics with the brokers' disks, the remote segments and the journal, all of
-which may be newer.
+"""Reconciles restored topics with the brokers' disks, the remote segments and the journal.
+
+A rebuild *restores* topics from the cluster manifest or the database, but the other three sources
+may be newer. What they hold of one topic id is its *evidence*. A *stray* is a log that a broker has
+set aside by renaming it to `*-stray`, and a *holder* is a broker that has a log of a partition.
 """
 
 from collections import defaultdict
@@ -31,6 +34,10 @@ _TIERED: Final = "remote.storage.enable"
 _KEEP_FOREVER: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
 _CLOCK_TOLERANCE_MS: Final = 3_600_000
 _USUAL_SKEW_MS: Final = 60_000
+# The ranks of topic ids that share a name.
+_RANK_HAS_LOGS: Final = 2
+_RANK_NO_LOCAL_LOGS: Final = 1
+_RANK_ONLY_STRAYS: Final = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,7 +82,10 @@ class TopicEvidence:
     """Everything found about one topic id.
 
     Attributes:
-        local: The logs to continue from, by partition and broker id.
+        restored: The topic as the manifest or the database has it; None if they lack it.
+        local: The logs on brokers' disks to continue from, by partition and broker id.
+        remote: The summary of the remote segments, by partition.
+        journal: The summary of the rebuilt journal, by partition.
         strays: The subset of `local` that brokers have renamed to `*-stray`.
     """
 
@@ -89,9 +99,10 @@ class TopicEvidence:
 
     @property
     def is_coordinated(self) -> bool:
-        """Whether its records are in the journal, so that the brokers' logs do not count.
+        """Whether the topic's records are in the journal, so that the brokers' logs do not count.
 
-        It may have been converted since the manifest.
+        The restored configs alone do not decide this, because the topic may have been converted
+        since the manifest was written.
         """
         return bool(self.journal) or bool(self.restored and is_coordinated(self.restored.configs))
 
@@ -101,7 +112,10 @@ class TopicEvidence:
         return [log for holders in self.local.values() for log in holders.values()]
 
     def was_idle_since(self, time_ms: int) -> bool:
-        """Whether the last dated trace of the topic is from that time or earlier. False if it has none."""
+        """Returns whether nothing was written to the topic's logs, segments or journal after `time_ms`.
+
+        Returns False if none of them has a time.
+        """
         times_ms = [
             *(log.modified_ms for log in self.logs),
             *(remote.copied_ms for remote in self.remote.values()),
@@ -111,9 +125,10 @@ class TopicEvidence:
 
     @property
     def shows_tiering(self) -> bool:
-        """Whether the segments show that the topic is tiered.
+        """Whether the topic has remote segments that show that it is tiered.
 
-        They do not if they may be left over from disabling tiering. Stored by 0.4.0: manifests that do not record that.
+        Segments show nothing if they may be left over from disabling tiering. Stored by 0.4.0:
+        manifests that do not record that.
         """
         configs = self.restored.configs if self.restored else {}
         was_switched_off = is_true(configs, "remote.log.delete.on.disable")
@@ -121,8 +136,10 @@ class TopicEvidence:
 
     @property
     def has_missed_conversion(self) -> bool:
-        """Whether a conversion began after the manifest: the topic has segments, yet its configs
-        describe a classic compacted topic.
+        """Whether a conversion of the topic began after the manifest was written.
+
+        The sign is that the topic has remote segments, yet its configs describe a classic compacted
+        topic, which cannot be tiered.
         """
         configs = self.restored.configs if self.restored else {}
         is_compacted = "compact" in configs.get("cleanup.policy", "")
@@ -134,28 +151,31 @@ class TopicEvidence:
 
     @property
     def has_needless_copies(self) -> bool:
-        """Whether the segments of a missed conversion are redundant: every replica has their start,
-        and one reaches their end.
-        """
+        """Whether the remote segments of a missed conversion hold nothing that the disks lack."""
         return self.has_missed_conversion and all(map(self._is_on_disks, self.remote.values()))
 
     def _is_on_disks(self, remote: RemotePartition) -> bool:
-        known = self.restored.partition(remote.partition) if self.restored else None
+        """Returns whether the brokers' disks have all records in a partition's remote segments.
+
+        Every replica's log must begin no later than the segments, and one of those logs must reach
+        their end. A partition that relies on strays does not qualify.
+        """
+        restored_partition = self.restored.partition(remote.partition) if self.restored else None
         holders = self.local.get(remote.partition, {})
-        whole = {
+        logs_with_start = {
             broker_id: log
             for broker_id, log in holders.items()
             if log.start_offset <= remote.start_offset and not (log.empty or log.diskless)
         }
         return (
-            known is not None
+            restored_partition is not None
             and remote.partition not in self.strays
-            and whole.keys() >= set(known.replicas)
-            # A leader rolls its log before the segments are copied.
+            and logs_with_start.keys() >= set(restored_partition.replicas)
+            # Only closed segments are copied, so the active one of such a log begins after them.
             and any(
                 log.leader_epoch >= remote.leader_epoch
                 and log.active_base_offset >= remote.end_offset
-                for log in whole.values()
+                for log in logs_with_start.values()
             )
         )
 
@@ -170,24 +190,28 @@ def select_topics(
     journal: Iterable[JournalLog] = (),
     forgotten_ms: int = 0,
 ) -> list[TopicEvidence]:
-    """Chooses the topics of the recovered cluster, one id per name.
+    """Chooses the topics of the recovered cluster, and returns their evidence, one id per name.
+
+    A topic that is not restored is left out if it was deleted, or is *foreign*: another cluster's.
+    If several ids remain for a name, the one with the highest `_precedence` wins.
 
     Args:
         restored: Topics from the manifest or the database.
-        reports: One from each broker.
+        reports: Each broker's report of its logs.
         remote: Partitions with remote segments.
         excluded: Ids of deleted topics and of other clusters' topics.
         unproven: Ids whose remote segments may be another cluster's. Only a local log or the
-            journal shows that they are not.
+            journal shows that they are this cluster's.
         journal: Partitions in the rebuilt journal.
-        forgotten_ms: Topics that were deleted until then may be missing from `excluded`. A topic
-            that existed then and is not restored is one of them.
+        forgotten_ms: Topics that were deleted up to this time may be missing from `excluded`. So a
+            topic that is not restored, and has been idle since then, counts as deleted.
     """
     by_id = gather_evidence(restored, reports, remote, journal)
-    in_use = {candidate.topic_id for candidate in by_id.values() if candidate.local}
+    ids_with_regular_logs = {candidate.topic_id for candidate in by_id.values() if candidate.local}
     by_name: dict[str, list[TopicEvidence]] = defaultdict(list)
     for candidate in by_id.values():
         candidate.local |= candidate.strays
+        # If a topic that is not restored has announced a leader, that is an Apache Kafka broker.
         foreign = not (candidate.local or candidate.journal) and (
             candidate.topic_id in unproven
             or any(part.has_leader for part in candidate.remote.values())
@@ -198,7 +222,7 @@ def select_topics(
         if candidate.restored or not (foreign or is_deleted):
             by_name[collision_name(candidate.name)].append(candidate)
     return [
-        max(by_name[name], key=lambda candidate: _precedence(candidate, in_use))
+        max(by_name[name], key=lambda candidate: _precedence(candidate, ids_with_regular_logs))
         for name in sorted(by_name)
     ]
 
@@ -209,9 +233,10 @@ def gather_evidence(
     remote: Iterable[RemotePartition],
     journal: Iterable[JournalLog],
 ) -> dict[KafkaUuid, TopicEvidence]:
-    """Groups the sources of `select_topics` by topic id.
+    """Groups the restored topics, local logs, remote segments and journal logs by topic id.
 
-    The strays that could be adopted are not among the local logs yet.
+    A local log without a topic id is matched by name to a restored topic, or else ignored. Strays
+    that could be adopted are listed in `strays`, but are not in `local` yet.
     """
     by_id = {
         topic.topic_id: TopicEvidence(topic_id=topic.topic_id, name=topic.name, restored=topic)
@@ -242,25 +267,39 @@ def _strays(reports: Sequence[LogReport]) -> list[tuple[int, LocalLog]]:
 
 
 def _consider_stray(topic: TopicEvidence, broker_id: int, log: LocalLog) -> None:
-    """Adopts a stray log if no broker has records of its partition, unless a later leader has copied segments."""
+    """Adds a stray log to the topic's `strays` if the partition needs it.
+
+    The stray must have records, no regular log of the partition may have any, and no later leader
+    may have copied segments. A coordinated topic needs no strays.
+    """
     if topic.is_coordinated:
         return
     remote = topic.remote.get(log.partition)
-    is_needed = all(copy.empty for copy in topic.local.get(log.partition, {}).values())
-    if is_needed and not log.empty and (remote is None or remote.leader_epoch <= log.leader_epoch):
+    are_regular_logs_empty = all(
+        regular_log.empty for regular_log in topic.local.get(log.partition, {}).values()
+    )
+    if (
+        are_regular_logs_empty
+        and not log.empty
+        and (remote is None or remote.leader_epoch <= log.leader_epoch)
+    ):
         topic.strays.setdefault(log.partition, {})[broker_id] = log
 
 
 def _precedence(topic: TopicEvidence, in_use: Collection[KafkaUuid]) -> tuple[int, int, int, bool]:
-    """Ranks the ids of a name. Deleting a topic removes its local logs at once, its remote segments
-    later.
+    """Returns the sort key of one of several topic ids that share a name. The highest key wins.
 
-    A broker that was down keeps the log of a deleted topic. An id that is neither restored nor
-    known to be deleted was created after the manifest, unless its deletion is so old that metadata
-    has forgotten it. So it wins unless its logs are clearly older.
+    The key is the tuple (rank, time of the last write, time of the last copy to the store, is
+    restored). Deleting a topic removes its local logs at once and its remote segments later, so an
+    id with logs ranks above one that has only segments.
+
+    A broker that was down keeps the log of a deleted topic, so several ids can have logs. An id
+    that is neither restored nor known to be deleted was created after the manifest, unless its
+    deletion is so old that metadata has forgotten it. So that id wins unless its logs are older by
+    more than `_CLOCK_TOLERANCE_MS`.
 
     Args:
-        topic: One of the ids.
+        topic: The evidence of the id.
         in_use: Ids that have a log that is not a stray.
     """
     is_restored = topic.restored is not None
@@ -268,26 +307,46 @@ def _precedence(topic: TopicEvidence, in_use: Collection[KafkaUuid]) -> tuple[in
     copied_ms = max((remote.copied_ms for remote in topic.remote.values()), default=0)
     journaled_ms = max([copied_ms, *(journal.written_ms for journal in topic.journal.values())])
     if topic.journal and not is_restored:
-        return 2, max(written_ms, journaled_ms) + _CLOCK_TOLERANCE_MS, copied_ms, False
+        return _RANK_HAS_LOGS, max(written_ms, journaled_ms) + _CLOCK_TOLERANCE_MS, copied_ms, False
     if topic.journal:
         copied_ms = journaled_ms
     if topic.topic_id in in_use or (is_restored and topic.local):
-        return 2, written_ms + (0 if is_restored else _CLOCK_TOLERANCE_MS), copied_ms, is_restored
+        return (
+            _RANK_HAS_LOGS,
+            written_ms + (0 if is_restored else _CLOCK_TOLERANCE_MS),
+            copied_ms,
+            is_restored,
+        )
     # A broker made a log a stray in favour of another topic of that name, so strays rank last.
-    return 0 if topic.local else 1, written_ms, copied_ms, is_restored
+    return (
+        _RANK_ONLY_STRAYS if topic.local else _RANK_NO_LOCAL_LOGS,
+        written_ms,
+        copied_ms,
+        is_restored,
+    )
 
 
 def recovered_topics(topics: Sequence[TopicEvidence], brokers: Sequence[int]) -> list[TopicInfo]:
-    """Builds leaderless topics whose replicas include every broker that holds a log."""
-    turns = count()
+    """Builds leaderless topics whose replicas include every broker that holds a log.
+
+    A topic gets partitions up to the highest number in its evidence. The list of `brokers` is
+    rotated for each partition, which spreads the replicas that must be added.
+    """
+    rotations = count()
     recovered = []
     for topic in topics:
-        known = topic.restored.partitions if topic.restored else ()
-        last = max([len(known) - 1, *topic.local, *topic.remote, *topic.journal])
-        factor = len(known[0].replicas) if known else max(map(len, topic.local.values()), default=1)
+        restored_partitions = topic.restored.partitions if topic.restored else ()
+        highest_partition = max(
+            [len(restored_partitions) - 1, *topic.local, *topic.remote, *topic.journal]
+        )
+        factor = (
+            len(restored_partitions[0].replicas)
+            if restored_partitions
+            else max(map(len, topic.local.values()), default=1)
+        )
         partitions = []
-        for number in range(last + 1):
-            start = next(turns) % (len(brokers) or 1)
+        for number in range(highest_partition + 1):
+            start = next(rotations) % (len(brokers) or 1)
             partitions.append(
                 _partition(topic, number, factor, [*brokers[start:], *brokers[:start]])
             )
@@ -305,20 +364,29 @@ def recovered_topics(topics: Sequence[TopicEvidence], brokers: Sequence[int]) ->
 def _partition(
     topic: TopicEvidence, number: int, default_factor: int, brokers: Sequence[int]
 ) -> PartitionInfo:
-    known = topic.restored.partition(number) if topic.restored else None
+    """Builds one leaderless partition of a recovered topic.
+
+    Its replicas are the holders of its logs. They are filled up to the replication factor, first
+    with the restored replicas and then in the order of `brokers`. Its epochs lie `EPOCH_GAP` above
+    any that the evidence shows. Unless the topic is coordinated, several replicas must compare
+    their logs before one of them leads.
+    """
+    restored = topic.restored.partition(number) if topic.restored else None
     holders = topic.local.get(number, {})
-    assigned = known.replicas if known else ()
-    preferred = [
-        broker_id for broker_id in dict.fromkeys([*assigned, *brokers]) if broker_id in brokers
+    restored_replicas = restored.replicas if restored else ()
+    brokers_by_preference = [
+        broker_id
+        for broker_id in dict.fromkeys([*restored_replicas, *brokers])
+        if broker_id in brokers
     ]
-    vacancies = max(0, (len(assigned) or default_factor) - len(holders))
+    vacancies = max(0, (len(restored_replicas) or default_factor) - len(holders))
     members = {
         *holders,
-        *[broker_id for broker_id in preferred if broker_id not in holders][:vacancies],
+        *[broker_id for broker_id in brokers_by_preference if broker_id not in holders][:vacancies],
     }
-    sources = [known, topic.remote.get(number), topic.journal.get(number), *holders.values()]
+    sources = [restored, topic.remote.get(number), topic.journal.get(number), *holders.values()]
     leader_epoch = max((source.leader_epoch for source in sources if source is not None), default=0)
-    replicas = tuple(broker_id for broker_id in preferred if broker_id in members)
+    replicas = tuple(broker_id for broker_id in brokers_by_preference if broker_id in members)
     if topic.is_coordinated:
         replicas = replicas[:1]  # The first broker to register becomes its home.
     partition = PartitionInfo(
@@ -327,19 +395,24 @@ def _partition(
         isr=replicas,
         leader=NO_LEADER,
         leader_epoch=leader_epoch + EPOCH_GAP,
-        partition_epoch=max(leader_epoch, known.partition_epoch if known else 0) + EPOCH_GAP,
-        shard=known.shard if known else FIRST_SHARD,
+        partition_epoch=max(leader_epoch, restored.partition_epoch if restored else 0) + EPOCH_GAP,
+        shard=restored.shard if restored else FIRST_SHARD,
     )
     return partition if topic.is_coordinated else leadership.recovering(partition)
 
 
 def recovered_configs(topic: TopicEvidence) -> dict[str, str]:
-    """Returns the settings with which a topic serves all the records that were found. Its expiration is paused."""
+    """Returns the configs with which a topic serves all the records that were found.
+
+    The restored configs are adjusted to the kind of topic that the evidence shows, and the topic's
+    expiration is paused.
+    """
     configs = dict(topic.restored.configs) if topic.restored else {}
     if topic.has_needless_copies:
         configs.pop(_TIERED, None)
     elif topic.has_missed_conversion:
-        # In no other state does a compacted topic read its segments, which may be the only copy.
+        # Mark the topic as converting. In no other state does this compacted topic read its remote
+        # segments, which may be the only copy of some records.
         configs |= {DISKLESS_ENABLE: "true", _TIERED: "true", CONVERSION: str(Conversion())}
     elif topic.shows_tiering:
         configs[_TIERED] = "true"

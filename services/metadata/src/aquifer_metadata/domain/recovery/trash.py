@@ -24,18 +24,23 @@ class TrashedTopic:
 
 
 def revised(kept: TrashedTopic, found: TopicEvidence) -> TrashedTopic:
-    """Returns a topic with the kind, partitions and replicas that its restore needs to serve every
-    record that was found.
+    """Returns the trash's record of a topic (`kept`), updated with what the recovery has `found`.
+
+    The result has the configs, partitions and replicas that the topic needs, once it is restored,
+    to serve every record that was found.
     """
-    last = max([len(kept.partitions) - 1, *found.local, *found.remote, *found.journal])
-    saved = [*kept.partitions, *[dict[str, Any]()] * (last + 1 - len(kept.partitions))]
+    highest_partition = max([len(kept.partitions) - 1, *found.local, *found.remote, *found.journal])
+    # Partitions that the trash does not know begin as empty mappings.
+    saved = [*kept.partitions, *[dict[str, Any]()] * (highest_partition + 1 - len(kept.partitions))]
     partitions = [_partition(entry, found, number) for number, entry in enumerate(saved)]
-    is_copied_later = any(
+    was_tiered_after_deletion = any(
         remote.copied_ms > kept.deleted_ms
         or remote.leader_epoch > saved[number].get("leader_epoch", -1)
         for number, remote in found.remote.items()
     )
-    if not (is_copied_later or found.journal or is_true(kept.configs, REMOTE_STORAGE_ENABLE)):
+    if not (
+        was_tiered_after_deletion or found.journal or is_true(kept.configs, REMOTE_STORAGE_ENABLE)
+    ):
         # The topic had given up these segments, by disabling tiering or cancelling a conversion.
         found = replace(found, remote={})
     as_saved = TopicInfo(
@@ -46,7 +51,11 @@ def revised(kept: TrashedTopic, found: TopicEvidence) -> TrashedTopic:
 
 
 def _partition(saved: Mapping[str, Any], found: TopicEvidence, number: int) -> Mapping[str, Any]:
-    """Adds the brokers that have a log of a partition, and takes its epochs above theirs. Its ISR is unknown."""
+    """Returns a saved partition, updated with the logs and segments that were found of it.
+
+    The brokers that have a log join its replicas, its epochs rise `EPOCH_GAP` above any that were
+    found, and its ISR becomes unknown. A partition of which nothing is known stays as it is.
+    """
     holders = found.local.get(number, {})
     sources = [found.remote.get(number), found.journal.get(number), *holders.values()]
     leader_epoch = max([saved.get("leader_epoch", -1), *(e.leader_epoch for e in sources if e)])

@@ -1,4 +1,8 @@
-"""Collects the reports of processes, and decides which have fallen silent."""
+"""Collects the reports of service processes, and decides which processes have fallen silent.
+
+A `Replica` is a running instance of a service, not a partition's replica, and the same type serves
+as a process's report. The roster is the stored list of those reports.
+"""
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
@@ -18,15 +22,20 @@ _FAILED_OVER_MS: Final = 24_000
 
 
 class Process(NamedTuple):
-    """The stored report of a process, and the age of its first."""
+    """The stored report of a process, and how long ago it first reported."""
 
     replica: Replica
     started_ago_ms: int
 
 
 class Roster(NamedTuple):
-    """The processes by id, the addresses of the coordinators that own a shard, whether the cluster
-    has broker nodes, and its level.
+    """The stored reports, with the facts about the cluster that are needed to judge them.
+
+    Attributes:
+        processes: The processes by id.
+        owners: The addresses of the coordinators that own a shard.
+        has_nodes: The cluster has broker nodes.
+        level: The cluster level.
     """
 
     processes: Mapping[int, Process]
@@ -39,12 +48,16 @@ class RosterStore(Protocol):
     """Shares the reports between the replicas of this service."""
 
     async def exchange(self, reports: Mapping[int, Replica]) -> Roster:
-        """Stores reports, unless newer ones are stored or their process has stopped, and returns
-        all. It takes one statement.
+        """Stores reports by process id, and returns the whole roster, in one statement.
+
+        A report is skipped if a newer one is stored, or if its process has stopped.
         """
 
     async def mark(self, process_ids: Sequence[int], state: str) -> None:
-        """Marks processes as `SILENT` or `FORGOTTEN` until their next report, if the last is `SILENT_MS` old."""
+        """Marks processes as `SILENT` or `FORGOTTEN` until they report again.
+
+        A process is marked only if its last report is `SILENT_MS` old.
+        """
 
 
 class Attendance:
@@ -54,26 +67,39 @@ class Attendance:
         self._store = store
         self._clock = clock
         self._roster = Roster({})
-        self._heard: dict[int, tuple[Replica, float]] = {}
+        # By process id, the last report that is not stored yet, with the time of its arrival.
+        self._unstored_reports: dict[int, tuple[Replica, float]] = {}
         self._storing = asyncio.Lock()
-        self._stored_s = self._listening_since_s = -inf
+        # `_listening_since_s` is the time since which exchanges with the store have had no gap.
+        self._last_exchange_s = self._listening_since_s = -inf
 
     async def report(self, process_id: int, replica: Replica) -> None:
-        """Takes a report, and stores it at once if more than its load differs from the stored one."""
+        """Accepts a process's report.
+
+        The report is stored at once if the process is new, or if more than its load has changed.
+        Otherwise it waits in memory for the next `refresh`.
+        """
         stored = self._roster.processes.get(process_id)
         if stored is None:
-            REPORTING_PROCESSES.check(len({process_id, *self._heard, *self._roster.processes}))
-        self._heard[process_id] = replica, self._clock.monotonic_s()
-        if (
+            REPORTING_PROCESSES.check(
+                len({process_id, *self._unstored_reports, *self._roster.processes})
+            )
+        self._unstored_reports[process_id] = replica, self._clock.monotonic_s()
+        is_new_or_changed = (
             stored is None
             or stored.replica._replace(reported_ago_ms=0, load=replica.load) != replica
-        ):
+        )
+        if is_new_or_changed:
             async with self._storing:
-                if process_id in self._heard:
+                # Another exchange may have stored the report while this call waited for the lock.
+                if process_id in self._unstored_reports:
                     await self._exchange()
 
     async def refresh(self) -> Roster:
-        """Stores the reports, marks the silent processes and returns all. Call it every `STORE_INTERVAL_S`."""
+        """Stores the waiting reports, marks the silent processes, and returns the roster.
+
+        Call it every `STORE_INTERVAL_S`.
+        """
         async with self._storing:
             await self._exchange()
             if overdue := self._overdue():
@@ -92,20 +118,33 @@ class Attendance:
         return sorted(set(names.values()))
 
     async def _exchange(self) -> None:
-        heard, now_s = dict(self._heard), self._clock.monotonic_s()
+        """Stores the waiting reports, and reads the whole roster back.
+
+        If the previous exchange was more than `_LATE_MS` ago, the time of listening starts anew,
+        because reports may have been missed.
+        """
+        sent, now_s = dict(self._unstored_reports), self._clock.monotonic_s()
         reports = {
-            process_id: replica._replace(reported_ago_ms=round(1000 * (now_s - heard_s)))
-            for process_id, (replica, heard_s) in heard.items()
+            process_id: replica._replace(reported_ago_ms=round(1000 * (now_s - arrived_s)))
+            for process_id, (replica, arrived_s) in sent.items()
         }
         self._roster = await self._store.exchange(reports)
-        self._heard = {key: last for key, last in self._heard.items() if last is not heard.get(key)}
-        previous_s, self._stored_s = self._stored_s, self._clock.monotonic_s()
-        if 1000 * (self._stored_s - previous_s) > _LATE_MS:
-            self._listening_since_s = self._stored_s
+        # Reports that arrived during the exchange wait for the next one.
+        self._unstored_reports = {
+            key: last for key, last in self._unstored_reports.items() if last is not sent.get(key)
+        }
+        previous_s, self._last_exchange_s = self._last_exchange_s, self._clock.monotonic_s()
+        if 1000 * (self._last_exchange_s - previous_s) > _LATE_MS:
+            self._listening_since_s = self._last_exchange_s
 
     def _overdue(self) -> list[int]:
-        """Lists the processes without a recent report, unless the fault may lie with this service or its database."""
-        if 1000 * (self._stored_s - self._listening_since_s) < SILENT_MS:
+        """Returns the ids of the processes that have not reported for `SILENT_MS`.
+
+        No process is blamed for a fault of this service or its database. So the list is empty until
+        this process has listened for `SILENT_MS`, and has only metadata replicas while one of them
+        may be failing over.
+        """
+        if 1000 * (self._last_exchange_s - self._listening_since_s) < SILENT_MS:
             return []
         replicas = {key: process.replica for key, process in self._roster.processes.items()}
         # A metadata replica that fails takes the last reports with it, and their senders need time to find another.

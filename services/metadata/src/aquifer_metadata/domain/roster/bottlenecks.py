@@ -1,5 +1,8 @@
 """Names the stage that limits the cluster, from the load that each process reports.
 
+A stage is a service, the object store or PostgreSQL. A `Replica` is a running instance of a
+service, and its `load.busy` is the share of the time in which it had work.
+
 A process's waits grow with its own load and with that of every stage behind it. So a wait counts
 against the last stage only if the process and the stages between them are not busy.
 """
@@ -31,44 +34,47 @@ _REMEDIES: Final = {
 def bottleneck_findings(replicas: Sequence[Replica]) -> Iterator[Finding]:
     """Yields one finding for each stage that is saturated or slow."""
     running = [each for each in replicas if not each.is_gone and each.reported_ago_ms < SILENT_MS]
-    at_ease = [each for each in running if each.load.busy < _BUSY]
-    uploads = _waits(at_ease, lambda load: load.store_wait_s, _SLOW_WAIT_S, "a WAL upload")
-    writes = _waits(at_ease, lambda load: load.metadata_wait_s, _SLOW_WAIT_S, "a write of a client")
-    commits = _waits(at_ease, lambda load: load.database_wait_s, _SLOW_COMMIT_S, "a commit")
-    limits = dict.fromkeys(_REMEDIES, _BUSY)
-    if uploads:
-        limits["storage"] = _STRAINED
-    if writes and not commits:
-        limits["metadata"] = _STRAINED
-    # The metadata service fills its core with small batches long before writes queue, because the batches then grow.
+    not_busy = [each for each in running if each.load.busy < _BUSY]
+    slow_uploads = _waits(not_busy, lambda load: load.store_wait_s, _SLOW_WAIT_S, "a WAL upload")
+    slow_writes = _waits(
+        not_busy, lambda load: load.metadata_wait_s, _SLOW_WAIT_S, "a write of a client"
+    )
+    slow_commits = _waits(not_busy, lambda load: load.database_wait_s, _SLOW_COMMIT_S, "a commit")
+    busy_thresholds = dict.fromkeys(_REMEDIES, _BUSY)
+    if slow_uploads:
+        busy_thresholds["storage"] = _STRAINED
+    if slow_writes and not slow_commits:
+        busy_thresholds["metadata"] = _STRAINED
+    # A busy metadata service is no bottleneck while writes do not queue. It fills its core with
+    # small batches long before they do, and absorbs more load by making the batches larger.
     if 0 < max((each.load.metadata_wait_s for each in running), default=0) < _QUEUED_WRITE_S:
-        del limits["metadata"]
-    busy = {
+        del busy_thresholds["metadata"]
+    saturated_by_service = {
         service: found
-        for service, limit in limits.items()
+        for service, threshold in busy_thresholds.items()
         if (
             found := [
-                each for each in running if each.service == service and each.load.busy >= limit
+                each for each in running if each.service == service and each.load.busy >= threshold
             ]
         )
     }
-    for service, saturated in busy.items():
+    for service, saturated in saturated_by_service.items():
         names = first_names([each.name for each in saturated])
         share = min(each.load.busy for each in saturated)
         cause = (
             f"the bottleneck is the CPU of {names}, which had work for {share:.0%} of the last 15 s"
         )
         yield FindingCode.BOTTLENECK.found(service, cause, _REMEDIES[service])
-    if uploads and "storage" not in busy:
+    if slow_uploads and "storage" not in saturated_by_service:
         yield FindingCode.BOTTLENECK.found(
             "object store",
-            f"the bottleneck is the object store, or the link to it: {uploads}",
+            f"the bottleneck is the object store, or the link to it: {slow_uploads}",
             "check the store's limits and the link's bandwidth; `aquifer store check` shows the time of a PUT",
         )
-    if commits or (writes and "metadata" not in busy):
+    if slow_commits or (slow_writes and "metadata" not in saturated_by_service):
         yield FindingCode.BOTTLENECK.found(
             "database",
-            f"the bottleneck is PostgreSQL, or the link to it: {commits or writes}",
+            f"the bottleneck is PostgreSQL, or the link to it: {slow_commits or slow_writes}",
             "check its CPU, disk, locks and standbys, and its distance from the metadata service",
         )
 
@@ -76,7 +82,10 @@ def bottleneck_findings(replicas: Sequence[Replica]) -> Iterator[Finding]:
 def _waits(
     replicas: Sequence[Replica], wait_s: Callable[[Load], float], slow_s: float, what: str
 ) -> str:
-    """Says which processes wait too long for something. It is empty if none does."""
+    """Returns a sentence on the replicas whose `wait_s` is at least `slow_s`; empty if none is.
+
+    `what` names the operation that they wait for.
+    """
     slow = {each.name: wait_s(each.load) for each in replicas if wait_s(each.load) >= slow_s}
     if not slow:
         return ""

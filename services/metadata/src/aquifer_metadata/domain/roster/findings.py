@@ -1,4 +1,7 @@
-"""Finds the replicas that are down, and those that their callers cannot reach."""
+"""Finds the service replicas that are down, and those that their callers cannot reach.
+
+A `Replica` is a running instance of a service, as it last reported to the roster.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence, Set
@@ -25,24 +28,26 @@ def first_names(names: Sequence[str]) -> str:
 def down_findings(roster: Roster, replicas: Sequence[Replica]) -> Iterator[Finding]:
     """Yields a finding for each replica of a service that is silent or does not serve.
 
-    A broker with a disk is judged by its lease.
+    Brokers with a disk are skipped, because their leases show whether they run. Managers and
+    coordinators are skipped in a cluster without broker nodes, which does not need them.
     """
-    unneeded = ("broker",) if roster.has_nodes else ("broker", "manager", "coordinator")
+    skipped_services = ("broker",) if roster.has_nodes else ("broker", "manager", "coordinator")
     for replica in replicas:
-        number = replica.name.removeprefix("broker ")
-        is_stateless = number.isdecimal() and int(number) >= FIRST_ID
-        if replica.service in unneeded and not is_stateless:
+        broker_id_text = replica.name.removeprefix("broker ")
+        # The ids of stateless brokers begin at `FIRST_ID`.
+        is_stateless = broker_id_text.isdecimal() and int(broker_id_text) >= FIRST_ID
+        if replica.service in skipped_services and not is_stateless:
             continue
         is_coordinator = replica.service == "coordinator"
         code = FindingCode.COORDINATOR_IMPAIRED if is_coordinator else FindingCode.SERVICE_DOWN
         name = f"{replica.name} on {replica.host}"
         if replica.state == SILENT and not replica.is_replaced:
-            needed = "PostgreSQL" if replica.service == "metadata" else "the metadata service"
+            reports_to = "PostgreSQL" if replica.service == "metadata" else "the metadata service"
             finding = (FindingCode.BROKER_DOWN if is_stateless else code).found(
                 replica.name,
                 (
                     f"{name} has not reported for {as_duration(replica.reported_ago_ms)}, so it "
-                    f"is down or cannot reach {needed}"
+                    f"is down or cannot reach {reports_to}"
                 ),
                 (
                     "start it or another in its place. If it is gone for good, run "
@@ -62,28 +67,41 @@ def path_findings(
 ) -> Iterator[Finding]:
     """Yields one finding for each running or unknown replica that callers cannot reach.
 
-    `resolved` has the addresses of their names.
+    The finding is an error if the replica is a coordinator that owns a shard, or if a caller
+    reaches no replica of the storage service or of the manager.
+
+    Args:
+        roster: The stored reports.
+        replicas: The known replicas of all services.
+        callers: The processes whose reports list the addresses that they cannot reach.
+        resolved: For each of those addresses, the addresses to which its host name resolves.
     """
-    running = Counter(replica.service for replica in replicas if not replica.is_gone)
+    running_counts = Counter(replica.service for replica in replicas if not replica.is_gone)
     # Callers need a moment to notice that a replica is back.
-    new = {replica.name for replica, age_ms in roster.processes.values() if age_ms < SILENT_MS}
+    just_started = {
+        replica.name for replica, age_ms in roster.processes.values() if age_ms < SILENT_MS
+    }
+    # By the unreachable replica's name: each caller's error, and a serious consequence, if any.
     causes, effects = defaultdict[str, dict[str, str]](dict), dict[str, str]()
     for caller in callers:
-        lost = dict[str, Callee]()
+        unreachable_by_name = dict[str, Callee]()
         for callee in caller.unreachable:
             service, address, _ = callee
             known = replica_at(replicas, service, address, resolved[address], caller.host)
             if known is None:
-                lost[f"{service} at {address}"] = callee
-            elif not known.is_gone and known.name not in new:
-                lost[known.name] = callee
-        counts = Counter(callee.service for callee in lost.values())
-        for name, (service, address, cause) in lost.items():
+                unreachable_by_name[f"{service} at {address}"] = callee
+            elif not known.is_gone and known.name not in just_started:
+                unreachable_by_name[known.name] = callee
+        unreachable_counts = Counter(callee.service for callee in unreachable_by_name.values())
+        for name, (service, address, cause) in unreachable_by_name.items():
             causes[name][caller.name] = cause
             if service == "coordinator" and address in roster.owners:
                 effects[name] = ", which owns a shard"
-            # Whoever reports has reached a metadata replica.
-            elif service in ("storage", "manager") and counts[service] >= running[service] > 0:
+            # The metadata service is left out, because a caller that reports has reached it.
+            elif (
+                service in ("storage", "manager")
+                and unreachable_counts[service] >= running_counts[service] > 0
+            ):
                 effects.setdefault(name, f", and {caller.name} reaches no other")
     for name, by_caller in sorted(causes.items()):
         names = list(by_caller)

@@ -1,5 +1,8 @@
 """Raises the cluster level once every process supports a higher one, and says who holds it back.
 
+The cluster level decides which features the processes may use, so that releases can run side by
+side. A `Member` is a process that *counts*: the level cannot rise above the one that it supports.
+
 A process counts while it may come back as it is. That covers one that runs, one that is silent and
 has no successor, and for a while one that was stopped, because an operator may be about to restart
 it unchanged. Registered brokers, and those of Apache Kafka that have reported, count until they are
@@ -40,7 +43,8 @@ class Member(NamedTuple):
     """A process that counts, and the highest level that it supports.
 
     Attributes:
-        absence: Empty if it runs. Otherwise what makes it stop counting.
+        absence: Empty if the process runs. Otherwise the command or the wait after which it stops
+            counting.
     """
 
     name: str
@@ -49,17 +53,20 @@ class Member(NamedTuple):
 
 
 class Plugins(Protocol):
-    """The jars in Apache Kafka's brokers."""
+    """Aquifer's plugins in the brokers of Apache Kafka."""
 
     def members(self) -> Iterable[Member]:
-        """Returns them as they were last read."""
+        """Returns the plugins as of the last reading of their reports."""
 
     async def refresh(self) -> None:
-        """Reads their reports, which takes long in a large cluster."""
+        """Reads the plugins' reports, which takes long in a large cluster."""
 
 
 class LevelKeeper:
-    """One replica's view of the level. `level` is at most one survey of the roster old."""
+    """The cluster level, as one replica of the metadata service knows it.
+
+    `level` is updated with every survey of the roster.
+    """
 
     def __init__(self, store: LevelStore) -> None:
         self._store = store
@@ -73,30 +80,35 @@ class LevelKeeper:
     async def review(
         self, stored_level: int, replicas: Iterable[Replica], plugins: Plugins
     ) -> list[Member]:
-        """Raises the level as far as all processes allow, and returns those that lack this release's latest level.
+        """Raises the level as far as all members allow, and returns the members below `LATEST_LEVEL`.
 
-        A `stored_level` of 0 means that the database has no cluster yet.
+        Once the cluster is at `LATEST_LEVEL`, members that do not run are left out of the result. A
+        `stored_level` of 0 means that the database has no cluster yet.
         """
         self.level = stored_level
-        own = list(_counted(replicas))
+        processes = list(_counted(replicas))
         if 0 < stored_level < LATEST_LEVEL:
-            own += map(_registered, await self._store.brokers())
-            if _lowest([*own, *plugins.members()]) > stored_level:
+            processes += map(_registered, await self._store.brokers())
+            if _lowest([*processes, *plugins.members()]) > stored_level:
                 await plugins.refresh()  # The level must not rise on an old reading.
-            if (lowest := _lowest([*own, *plugins.members()])) > stored_level:
+            if (lowest := _lowest([*processes, *plugins.members()])) > stored_level:
                 self.level = await self._store.raise_level(lowest)
                 logger.info("cluster_level_changed", before=stored_level, level=self.level)
         # A name may occur twice, for a broker and for replicas on the loopbacks of several hosts.
-        # The lowest level wins.
-        members = sorted([*own, *plugins.members()], key=lambda member: -member.level)
+        # The lowest level is sorted last, so it wins in the dict.
+        members = sorted([*processes, *plugins.members()], key=lambda member: -member.level)
         behind = {member.name: member for member in members if member.level < LATEST_LEVEL}
-        is_final = self.level >= LATEST_LEVEL
-        return sorted(member for member in behind.values() if not (is_final and member.absence))
+        is_at_latest_level = self.level >= LATEST_LEVEL
+        return sorted(
+            member for member in behind.values() if not (is_at_latest_level and member.absence)
+        )
 
 
 def level_findings(level: int, behind: Sequence[Member]) -> Iterator[Finding]:
-    """Yields an error for the processes that run below the level, and a warning for the others that
-    keep it from rising.
+    """Yields the findings about the members in `behind`, which lack the latest level.
+
+    Members that run below the cluster's `level` draw an error. The others that keep the level from
+    rising draw a warning.
     """
     if outdated := [member for member in behind if member.level < level and not member.absence]:
         yield FindingCode.PROCESS_OUTDATED.found(
@@ -122,6 +134,11 @@ def _registered(broker: BrokerInfo) -> Member:
 
 
 def _counted(replicas: Iterable[Replica]) -> Iterator[Member]:
+    """Yields a member for each service replica that counts.
+
+    A replica that is gone stops counting once it is replaced, or `STOPPED_COUNTS_MS` after it was
+    stopped. A silent one counts until an operator runs `aquifer services forget`.
+    """
     for replica in replicas:
         if not replica.is_gone:
             yield Member(replica.name, replica.level)

@@ -1,4 +1,11 @@
-"""Joins processes to replicas, and decides which replica has taken the place of which."""
+"""Joins processes into service replicas, and decides which replica has replaced which.
+
+A *replica* is an instance of a service at one host and address. Its processes are its workers and
+its successive runs. A replica that is gone leaves a *vacancy*, which a newer replica of the same
+service can fill. A *likeness* is a service with any subset of a replica's name, host and zone.
+
+Times are ages: a larger `started_ago_ms` or `reported_ago_ms` lies further in the past.
+"""
 
 from bisect import bisect_left
 from collections import defaultdict
@@ -19,61 +26,81 @@ _ESTABLISHED_MS: Final = 600_000
 
 
 def replicas_of(processes: Iterable[Process]) -> list[Replica]:
-    """Returns the replicas by name.
+    """Returns the replicas that the processes form, sorted by name, with `is_replaced` set.
 
-    The processes of one host and address are one replica, and each new replica replaces at most
-    one.
+    Processes with the same name, host and address are one replica. Each new replica replaces at
+    most one replica that is gone.
     """
-    places = defaultdict(list)
+    processes_by_place = defaultdict(list)
     for process in processes:
-        places[process.replica.name, process.replica.host, process.replica.address].append(process)
-    joined = sorted(map(_joined, places.values()), key=lambda process: -process.started_ago_ms)
-    replaced = _replaced(joined)
-    return sorted(replica._replace(is_replaced=replica in replaced) for replica, _ in joined)
+        processes_by_place[
+            process.replica.name, process.replica.host, process.replica.address
+        ].append(process)
+    oldest_first = sorted(
+        map(_join_processes, processes_by_place.values()),
+        key=lambda process: -process.started_ago_ms,
+    )
+    replaced = _replaced_replicas(oldest_first)
+    return sorted(replica._replace(is_replaced=replica in replaced) for replica, _ in oldest_first)
 
 
-def _replaced(joined: Sequence[Process]) -> set[Replica]:
-    """Returns the replicas that have a successor.
+def _replaced_replicas(oldest_first: Sequence[Process]) -> set[Replica]:
+    """Returns the replicas that are gone and have a successor.
 
-    From the oldest on, each takes the most alike place, and of those the last vacated.
+    From the oldest replica on, each fills at most one vacancy that `_may_replace` allows. It takes
+    the most alike vacancy, and among those the one that was vacated last.
     """
-    vacant = [process for process in joined if process.replica.is_gone]
-    vacant.sort(key=lambda process: process.replica.reported_ago_ms)
-    opening = defaultdict(list)
-    for rank, old in enumerate(vacant):
-        opening[bisect_left(joined, True, key=partial(_may_replace, old=old))].append(rank)
-    heaps, taken = defaultdict[_Likeness, list[int]](list), set[int]()
-    for turn, new in enumerate(joined):
-        for rank in opening[turn]:
-            for likeness in _likenesses(vacant[rank].replica):
-                heappush(heaps[likeness], rank)
-        for heap in map(heaps.get, _likenesses(new.replica)):
-            while heap and heap[0] in taken:
+    vacancies = [process for process in oldest_first if process.replica.is_gone]
+    vacancies.sort(key=lambda process: process.replica.reported_ago_ms)
+    # A `vacancy` is an index into `vacancies`, so the lowest was vacated last. It opens at the turn
+    # of the oldest replica that may fill it, and stays open to all newer replicas.
+    opened_at_turn = defaultdict(list)
+    for vacancy, old in enumerate(vacancies):
+        opened_at_turn[bisect_left(oldest_first, True, key=partial(_may_replace, old=old))].append(
+            vacancy
+        )
+    open_by_likeness, filled = defaultdict[_Likeness, list[int]](list), set[int]()
+    for turn, new in enumerate(oldest_first):
+        for vacancy in opened_at_turn[turn]:
+            for likeness in _likenesses(vacancies[vacancy].replica):
+                heappush(open_by_likeness[likeness], vacancy)
+        for heap in map(open_by_likeness.get, _likenesses(new.replica)):
+            # A vacancy is in the heap of each of its likenesses, and may be filled through another.
+            while heap and heap[0] in filled:
                 heappop(heap)
             if heap:
-                taken.add(heappop(heap))
+                filled.add(heappop(heap))
                 break
-    return {vacant[rank].replica for rank in taken}
+    return {vacancies[vacancy].replica for vacancy in filled}
 
 
-def _joined(processes: Sequence[Process]) -> Process:
-    """Joins the workers and the successive runs at one address.
+def _join_processes(processes: Sequence[Process]) -> Process:
+    """Joins the workers and the successive runs at one address into one replica.
 
-    A run that has not reported since the last start is over.
+    A process is *current* if it is not gone, and has reported since the newest process started. The
+    result is the newest report of a current process, with the lowest level, the highest load and
+    the unreachable callees of all current ones. If none is current, the newest report of all is
+    used. The replica is as old as its oldest process.
     """
-    starts_ms = [process.started_ago_ms for process in processes]
-    runs = sorted((run for run, _ in processes), key=lambda run: run.reported_ago_ms)
-    current = [run for run in runs if run.reported_ago_ms <= min(starts_ms) and not run.is_gone]
+    started_ago_ms = [process.started_ago_ms for process in processes]
+    newest_first = sorted((run for run, _ in processes), key=lambda run: run.reported_ago_ms)
+    current = [
+        run
+        for run in newest_first
+        if run.reported_ago_ms <= min(started_ago_ms) and not run.is_gone
+    ]
     callees = tuple(sorted({callee for run in current for callee in run.unreachable}))
-    level = min(run.level for run in current or runs[:1])
+    level = min(run.level for run in current or newest_first[:1])
     load = max((run.load for run in current), default=Load())
-    joined = (current or runs)[0]._replace(unreachable=callees, level=level, load=load)
-    return Process(joined, max(starts_ms))
+    joined = (current or newest_first)[0]._replace(unreachable=callees, level=level, load=load)
+    return Process(joined, max(started_ago_ms))
 
 
 def _may_replace(new: Process, old: Process) -> bool:
-    """Whether one replica began after another had ended, or shortly before the end of a much older
-    one, as in a rollout.
+    """Returns whether `new` can be the successor of `old`.
+
+    `new` must be the younger, and must have started after the last report of `old`. If `old` is
+    much older, they may overlap by `_OVERLAP_MS`, as in a rollout.
     """
     older_ms = old.started_ago_ms - new.started_ago_ms
     overlap_ms = _OVERLAP_MS if older_ms > _ESTABLISHED_MS else 0
