@@ -118,6 +118,10 @@ class RemoteLogSegmentMetadata:
             )
 
     def _checked_epochs(self, where: str) -> Mapping[int, int]:
+        """Validates the leader epochs, and returns them sorted and read-only.
+
+        The first epoch's offset is lowered to `start_offset`. `where` names the segment in errors.
+        """
         epochs = dict(sorted(self.segment_leader_epochs.items()))
         if not epochs:
             raise _invalid(f"{where}: no leader epochs")

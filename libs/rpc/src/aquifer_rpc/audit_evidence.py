@@ -21,32 +21,34 @@ from aquifer_rpc.convert.health import gap_from_pb
 def evidence_from_pb(
     stored: StoredOffsets, led: LedOffsets | None, gaps: Sequence[Gap]
 ) -> OffsetEvidence:
-    """Combines what the database and the leader say of a partition's offsets.
+    """Combines what the database (`stored`) and the leader (`led`) say of a partition's offsets.
 
-    Without `led`, only the database's own are checked.
-
-    Fetch `led` first, so that whatever the leader calls tiered is in `stored`.
+    Without the leader's report, only the offsets that the database knows of are checked. Fetch the
+    leader's report first, so that whatever it calls tiered is already in the database's.
     """
+    # The lists are flat. `runs` has triples of leader epoch, start and end, `chunks` pairs of start
+    # and end, and `lineage` pairs of leader epoch and start.
     runs, chunks = list(stored.segment_runs), list(stored.journal_runs)
     segments = list(zip(runs[::3], map(range, runs[1::3], runs[2::3], strict=True), strict=True))
     lineage = [] if led is None else list(led.lineage)
-    if stored.HasField("released_offset"):
+    is_coordinated = stored.HasField("released_offset")
+    if is_coordinated:
         start = max(stored.log_start_offset, 0 if led is None else led.log_start_offset)
-        untiered = max(start, stored.released_offset, 0 if led is None else led.untiered_offset)
+        tiered_end = max(start, stored.released_offset, 0 if led is None else led.untiered_offset)
     elif led is not None:
-        start, untiered = led.log_start_offset, led.untiered_offset
+        start, tiered_end = led.log_start_offset, led.untiered_offset
     else:
         start = (
             stored.log_start_offset
             if stored.HasField("log_start_offset")
             else min(runs[1::3], default=0)
         )
-        untiered = max(runs[2::3], default=0)
+        tiered_end = max(runs[2::3], default=0)
     return OffsetEvidence(
-        tiered=range(start, untiered),
+        tiered=range(start, tiered_end),
         segments=segments,
         lineage=list(zip(lineage[::2], lineage[1::2], strict=True)),
-        journaled=range(untiered, stored.journal_end_offset),
+        journaled=range(tiered_end, stored.journal_end_offset),
         chunks=list(map(range, chunks[::2], chunks[1::2], strict=True)),
         gaps=gaps,
     )
@@ -64,7 +66,10 @@ def gaps_by_partition(snapshot: ClusterSnapshot) -> Mapping[tuple[str, int], Seq
 def default_findings(
     defaults: Sequence[ClusterDefault], topics: Sequence[Topic | TopicInfo]
 ) -> Iterator[Finding]:
-    """Yields a finding for each default on which the brokers do not agree."""
+    """Yields a finding for each default of a topic config on which the brokers do not agree.
+
+    A dispute is only a warning if no topic relies on the default.
+    """
     for default in filter(attrgetter("dispute"), defaults):
         cause = f"the default of {default.key} is {default.dispute}"
         if default.is_changing:
@@ -72,14 +77,16 @@ def default_findings(
                 default.key, cause, "it changes for the cluster within 30 s"
             )
             continue
-        names = [topic.name for topic in topics if relies_on(default.key, topic.configs, defaults)]
+        affected = [
+            topic.name for topic in topics if relies_on(default.key, topic.configs, defaults)
+        ]
         finding = FindingCode.DEFAULTS_DISPUTED.found(
             default.key,
             f"{cause}, so topics that rely on it delete nothing"
-            + (f", such as {names[0]}" if names else ""),
+            + (f", such as {affected[0]}" if affected else ""),
             (
                 f"state the same {TOPIC_DEFINITIONS[default.key].synonyms[0]} in every broker's "
                 f"settings, or set {default.key} on those topics"
             ),
         )
-        yield finding if names else replace(finding, severity=Severity.WARNING)
+        yield finding if affected else replace(finding, severity=Severity.WARNING)

@@ -24,8 +24,8 @@ def as_duration(value_ms: int | None) -> str:
     seconds = value_ms / 1000
     if seconds < 60:
         return f"{seconds:.1f}s"
-    whole = int(seconds)
-    for size, name, below, below_name in ((86400, "d", 3600, "h"), (3600, "h", 60, "m")):
-        if whole >= size:
-            return f"{whole // size}{name}{whole % size // below}{below_name}"
-    return f"{whole // 60}m{whole % 60}s"
+    whole_s = int(seconds)
+    for unit_s, unit, subunit_s, subunit in ((86400, "d", 3600, "h"), (3600, "h", 60, "m")):
+        if whole_s >= unit_s:
+            return f"{whole_s // unit_s}{unit}{whole_s % unit_s // subunit_s}{subunit}"
+    return f"{whole_s // 60}m{whole_s % 60}s"

@@ -5,7 +5,10 @@ from typing import Any
 
 
 class Parser(argparse.ArgumentParser):
-    """Refuses an option that takes one value and is given with two. `argparse` would keep the last one."""
+    """Refuses a single-valued option that is given twice with different values.
+
+    `argparse` would silently keep the last one.
+    """
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)

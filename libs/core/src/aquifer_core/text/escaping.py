@@ -18,12 +18,12 @@ def escaped(text: str) -> str:
 
 
 def escaped_lines(text: str, indent: str = "") -> str:
-    """Like `escaped`, for text that is meant to have several lines. Indents all but the first."""
+    """Escapes unprintable characters but keeps line breaks, and indents all lines but the first."""
     return f"\n{indent}".join(map(escaped, text.split("\n")))
 
 
 def one_line(message: str) -> str:
-    """Like `escaped`, for a message whose line breaks only separate words."""
+    """Joins a message's lines with single spaces, and escapes unprintable characters."""
     return escaped(" ".join(filter(None, message.replace("\n", " ").split(" "))))
 
 

@@ -40,6 +40,8 @@ def parse_login_module(text: str, *, lenient: bool = False) -> LoginModule:
     """
     tokens = _tokens(text, lenient=lenient)
     if lenient:
+        # The first option is normally token 2, after the module's name and its flag. If it comes
+        # earlier, supply the flag, and an empty name if that is missing too.
         first_option = tokens.index("=") - 1 if "=" in tokens else 2
         if first_option in (0, 1):
             tokens[:first_option] = [tokens[0] if first_option else '""', "required"]
@@ -52,6 +54,7 @@ def parse_login_module(text: str, *, lenient: bool = False) -> LoginModule:
             "it must have one login module and one semicolon, at its end; to continue a line, "
             "make a backslash its last character"
         )
+    # Each option is three tokens: its name, `=` and its value.
     options = []
     for number, start in enumerate(range(2, len(tokens) - 1, 3), start=1):
         if tokens[start + 1] != "=" or tokens[start + 2] in ("=", ";"):
@@ -68,6 +71,10 @@ def format_login_module(name: str, options: Mapping[str, str]) -> str:
 
 
 def _tokens(text: str, *, lenient: bool) -> list[str]:
+    """Splits a value into words, quoted strings, `=` and `;`, dropping spaces and comments.
+
+    With `lenient`, an unquoted value after `=` may contain punctuation, and is returned quoted.
+    """
     tokens: list[str] = []
     position = 0
     while position < len(text):

@@ -46,10 +46,14 @@ def compile_pattern(pattern: str) -> Any:
 
 
 def alternatives(pattern: str) -> Iterator[Alternative]:
-    """Splits a valid pattern at its outermost bars."""
+    """Yields the alternatives of a valid pattern, which its `|` outside parentheses separate.
+
+    Parentheses around the whole pattern are removed first, if it has no others.
+    """
     if group := _GROUP.fullmatch(pattern):
         pattern = group[1]
     depth, text = 0, ""
+    # The added bar ends the last alternative.
     for token in (*_TOKEN.findall(pattern), "|"):
         depth += (token == "(") - (token == ")")
         if token != "|" or depth:

@@ -26,10 +26,10 @@ def without_url_passwords(text: str) -> str:
 
 
 def quotable(value: str) -> str:
-    """What an error may show of the value of a setting that is not meant to be secret.
+    """Returns what an error may show of the value of a setting that is not meant to be secret.
 
-    Hides the password of a URL, a key or token given in place of its file, and a secret setting
-    that was joined to the line. Cuts a long value.
+    It hides the password of a URL, a key or token that was given in place of its file's path, and a
+    secret setting that was joined to the same line by mistake. A long value is cut.
     """
     text = value[: 2 * QUOTED_SETTING.most]
     if _KEY_OR_TOKEN.fullmatch(text.strip()):

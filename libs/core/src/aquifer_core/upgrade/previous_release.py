@@ -54,9 +54,10 @@ def level_of_caller(user_agent: str) -> int | None:
 
 
 def with_level(features: Collection[str], level: int) -> tuple[str, ...]:
-    """Returns a broker's features as they are sent and stored.
+    """Returns a broker's features as they are sent and stored, with its cluster level among them.
 
-    The level is one of them, because the previous release's metadata service would drop a field of its own.
+    The level is a feature, because the previous release's metadata service would drop a new field.
+    The features that the previous release looks for are added too, and by themselves mean `LEVEL`.
     """
     if level < LEVEL:
         return tuple(features)
@@ -66,7 +67,10 @@ def with_level(features: Collection[str], level: int) -> tuple[str, ...]:
 
 
 def split_level(sent: Iterable[str]) -> tuple[tuple[str, ...], int]:
-    """Returns the features and the level that `with_level` has joined."""
+    """Returns a broker's own features and its level, from the features that `with_level` has built.
+
+    A broker that lacks any feature of the previous release has the level UNSUPPORTED.
+    """
     features = tuple(sent)
     if not set(features).issuperset(_BROKER_FEATURES):
         return features, ClusterLevel.UNSUPPORTED

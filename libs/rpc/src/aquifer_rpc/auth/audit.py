@@ -45,18 +45,24 @@ _suppressed: Final[Counter[tuple[str, bool]]] = Counter()
 
 
 def audit(*, principal: str, action: str, allowed: bool, **fields: Any) -> None:
-    """Writes an event. Without a trace, the request id serves as the trace id.
+    """Writes an audit event. Without a trace, the request id serves as the trace id.
 
-    Refusals are rate limited per principal, so that they cannot fill the disk, and so are allowed
-    calls that repeat a recent one and have no confirmed `changes`. Other allowed calls are always written: a
-    flood must not hide a deletion. The next event of its kind counts the dropped ones in `suppressed`.
+    Two kinds of event are rate limited per principal, so that they cannot fill the disk: refusals,
+    and allowed calls that repeat a recent one and have no confirmed `changes`. Other allowed calls
+    are always written, because a flood must not hide a deletion. The next event of the same
+    principal and outcome counts the dropped ones in `suppressed`.
     """
     key = (principal, allowed)
     if key not in _budgets and len(_budgets) >= _MAX_BUDGETS:
+        # Further principals share one budget.
         key = ("", allowed)
-    is_change = any("unconfirmed" not in change for change in fields.get("changes", ()))
-    text = "" if is_change else ascii(fields)
-    if not allowed or (not is_change and next(_occurrences(hash((principal, action, text))))):
+    has_confirmed_change = any("unconfirmed" not in change for change in fields.get("changes", ()))
+    text = "" if has_confirmed_change else ascii(fields)
+    # `_occurrences` gives 0 for a new event, and more for the repeat of a recent one.
+    is_rate_limited = not allowed or (
+        not has_confirmed_change and next(_occurrences(hash((principal, action, text))))
+    )
+    if is_rate_limited:
         if _budgets[key].delay_s():
             _suppressed[key] += 1
             return
@@ -70,7 +76,10 @@ def audit(*, principal: str, action: str, allowed: bool, **fields: Any) -> None:
 
 @asynccontextmanager
 async def reporting_suppressed(owner: str) -> AsyncIterator[None]:
-    """Writes the counts of dropped events periodically and at the end, because a flood may have no next event."""
+    """Writes the counts of dropped events periodically while the block runs, and at its end.
+
+    Otherwise only a later event would report them, and a flood may have none.
+    """
 
     async def report() -> None:
         while _suppressed:
@@ -92,7 +101,11 @@ def _occurrences(_fingerprint: int) -> Iterator[int]:
 
 
 def describe_target(request: Message) -> dict[str, Any]:
-    """The fields of a request that identify what it changes."""
+    """Returns the fields of a request that identify what it changes, with nested messages as dicts.
+
+    Only scalar fields on the allow list are included. A long list is cut, and its length is added
+    as `NAME_count`.
+    """
     target: dict[str, Any] = {}
     field: Any
     for field in request.DESCRIPTOR.fields:

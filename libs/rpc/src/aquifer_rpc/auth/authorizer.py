@@ -28,7 +28,10 @@ _CERTIFICATE_NAMES: Final = ("x509_common_name", "x509_subject_alternative_name"
 
 
 class Authorizer:
-    """A server's current identities. The last valid ones stay in use while the file is invalid."""
+    """Holds a server's identities, which map credentials to principals and come from a file.
+
+    The last valid identities stay in use while the file is invalid.
+    """
 
     def __init__(self, settings: AuthSettings, *, verifies_certificates: bool) -> None:
         """Reads the file; raises `InvalidConfigurationError` if it is invalid or empty."""
@@ -41,7 +44,7 @@ class Authorizer:
             )
 
     async def reload(self) -> None:
-        """Applies a changed file once two reads agree, so that a rewrite in place locks no caller out.
+        """Applies a changed file once two reads agree, so that a half-written file locks no caller out.
 
         Raises:
             InvalidConfigurationError: the file is invalid.
@@ -83,7 +86,10 @@ class CallAccess:
         self._refused = False
 
     def check(self) -> None:
-        """Authorizes the call, unless that was done with the current identities.
+        """Authenticates and authorizes the call, unless that was done with the current identities.
+
+        A public RPC needs no check. A refusal is always audited, but raised only if the settings
+        enforce access.
 
         Raises:
             UnauthenticatedError: the credentials are missing or unknown.
@@ -128,13 +134,18 @@ class CallAccess:
         return response if self.is_broker else redact(response)
 
     def finish(self, code: str) -> None:
-        """Audits the outcome of a call that was served."""
+        """Audits the outcome of a call that was served: in one event, or in several for many changes."""
         if self.rule.audited and not self._refused:
             target = describe_target(self.request) if isinstance(self.request, Message) else {}
             for fields in [{"changes": changes} for changes in per_event(self.changes)] or [{}]:
                 self._audit(allowed=True, code=code, target=target, **fields)
 
     def _authenticate(self, identities: Identities) -> Principal:
+        """Returns the principal of the call's bearer token or, without that header, of its certificate.
+
+        Raises:
+            UnauthenticatedError: the credentials are missing or unknown.
+        """
         header = text_metadata(self._context.invocation_metadata()).get(AUTHORIZATION_KEY)
         if header is not None:
             scheme, _, token = header.partition(" ")
@@ -154,6 +165,7 @@ class CallAccess:
             raise UnauthenticatedError("the call has no credentials; send a bearer token")
         principal = identities.by_certificate(names)
         if principal is None:
+            # The audit event names the unknown certificate, with unprintable characters escaped.
             self._name = f"cert:{repr(names[0])[1:-1]}"
             raise UnauthenticatedError(
                 f"certificate {names[0]!r} is not in the server's identities file; add it or send a bearer token"

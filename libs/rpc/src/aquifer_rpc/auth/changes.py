@@ -32,22 +32,29 @@ def config_entry(key: str, value: str | None, operation: str = "SET") -> Change:
 
 
 def per_event(changes: Iterable[Change]) -> Iterator[list[Change]]:
-    """Splits changes among events, so that none is cut off."""
-    some: list[Change] = []
+    """Yields the changes in groups of about `_EVENT_CHARACTERS`, one group for each audit event.
+
+    The log would cut off a much longer list.
+    """
+    group: list[Change] = []
     size = 0
     for change in changes:
-        some.append(change)
+        group.append(change)
         if (size := size + len(repr(change))) > _EVENT_CHARACTERS:
-            yield some
-            some, size = [], 0
-    if some:
-        yield some
+            yield group
+            group, size = [], 0
+    if group:
+        yield group
 
 
 async def with_changes(
     method: str, request: Any, handling: Awaitable[Any], report: Callable[[list[Change]], None]
 ) -> Any:
-    """Awaits the response to an RPC of `CHANGES`, and reports what it has changed."""
+    """Awaits and returns the response to an RPC listed in `CHANGES`, and reports what it changed.
+
+    A request that only validates reports nothing. One that ends without an answer may have taken
+    effect, so its target is reported as unconfirmed.
+    """
     if getattr(request, "validate_only", False):
         return await handling
     try:
@@ -65,6 +72,10 @@ def _succeeded(requested: Iterable[Any], response: Any) -> Iterator[tuple[Any, A
 
 
 def _created_topics(request: Any, response: Any) -> Iterator[Change]:
+    """Yields a change for each topic that was created.
+
+    The partition count comes from the response, or else from the request's assignments or count.
+    """
     for topic, result in _succeeded(request.topics, response):
         yield {
             "topic": result.name,
@@ -86,6 +97,7 @@ def _added_partitions(request: Any, response: Any) -> Iterator[Change]:
 
 
 def _altered_configs(request: Any, _response: Any) -> Iterator[Change]:
+    """Yields one change that names the resource and lists the requested changes of its configs."""
     configs = [
         config_entry(
             change.key,
@@ -141,6 +153,7 @@ def _deleted_link(request: Any, response: Any) -> Iterator[Change]:
 
 
 def _followed_topics(request: Any, response: Any) -> Iterator[Change]:
+    """Yields a change for each topic that a link was asked to copy, unless the response has a problem for it."""
     for topic in request.topics:
         if topic.name not in response.problems:
             yield {

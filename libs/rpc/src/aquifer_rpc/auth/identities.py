@@ -64,6 +64,7 @@ class Identities:
                 raise InvalidConfigurationError(
                     f"{path}: line {number}: an earlier line gives this credential another name or role; keep one"
                 )
+        # A token's credential is its digest, a string; a certificate's is a pattern.
         return cls(
             tokens={
                 key: principal for key, principal in principals.items() if isinstance(key, str)
@@ -99,6 +100,7 @@ def token_digest(token: str) -> str:
 
 
 def _parse(line: str) -> tuple[str | re.Pattern[str], Principal]:
+    """Returns a line's credential and principal; raises `ValueError` if the line is invalid."""
     match = _LINE.fullmatch(line)
     if match is None:
         raise ValueError(
@@ -114,6 +116,10 @@ def _parse(line: str) -> tuple[str | re.Pattern[str], Principal]:
 
 
 def _credential(kind: str, value: str) -> str | re.Pattern[str]:
+    """Validates a credential, and returns a token's SHA-256 digest or a pattern for a certificate name.
+
+    In a certificate name, `*` matches one or more characters other than `.` and `/`.
+    """
     if kind == "token":
         if not TOKEN.fullmatch(value):
             raise ValueError(f"a token has {TOKEN_SYNTAX}")
