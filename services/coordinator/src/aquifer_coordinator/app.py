@@ -44,9 +44,10 @@ async def serve(settings: CoordinatorSettings) -> None:
 async def running_server(
     settings: CoordinatorSettings, *, has_lease_keeper: bool = True
 ) -> AsyncIterator[GrpcServer]:
-    """Starts a coordinator that listens and claims shards, and yields its server. A standby reports itself ready too.
+    """Starts a coordinator that listens and claims shards, and yields its server.
 
-    The `LeaseKeeper` is a thread, and helps only while the event loop is busy.
+    The server reports itself ready even if the coordinator is only a standby. `has_lease_keeper`
+    adds a thread that renews the leases while the event loop is too busy.
     """
     async with AsyncExitStack() as running:
         enter = running.enter_async_context
@@ -109,6 +110,7 @@ async def running_server(
         await enter(ownership)
         await enter(SupervisedLoop("coordinator gauges", Gauges(ownership).record, interval_s=1.0))
         address = _address(settings, server.port)
+        # This keeps reporting the process to the cluster's roster.
         await enter(
             present(
                 metadata,

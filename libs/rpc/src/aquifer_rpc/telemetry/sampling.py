@@ -41,7 +41,11 @@ def foreground() -> AbstractContextManager[None]:
 
 
 def outside_routine() -> Context | None:
-    """The `context` for a span of real work: a new trace inside a routine span, otherwise the current one."""
+    """Returns the `context` argument for starting a span of real work.
+
+    Inside a routine span, that is an empty context, which starts a new trace. Otherwise it is None,
+    which continues the current trace.
+    """
     return Context() if is_routine(trace.get_current_span()) else None
 
 
@@ -50,8 +54,10 @@ class SamplingRule:
     """Which traces the operator wants sampled.
 
     Attributes:
-        follows_parent: if not, nothing is routine, because a server could not be told to leave out its part.
-        is_default: the operator has chosen nothing.
+        ratio: The share of new traces that is sampled.
+        follows_parent: Whether a server adopts its caller's decision. If not, no span is routine,
+            because a caller could not tell a server to leave out its part.
+        is_default: The operator has chosen nothing.
     """
 
     ratio: float = 1.0
@@ -96,23 +102,36 @@ class WorkSampler(Sampler):
         links: Sequence[Link] | None = None,
         trace_state: TraceState | None = None,
     ) -> SamplingResult:
+        """Decides whether a new span is exported, dropped, or only recorded because it is routine.
+
+        A span inherits its parent's decision, unless the parent is remote and the rule does not
+        follow parents. A span that starts a trace is chosen by the rule's ratio, and may then still
+        be routine.
+        """
         parent = trace.get_current_span(parent_context)
-        above = parent.get_span_context()
+        parent_span_context = parent.get_span_context()
         if is_routine(parent):
             decision = Decision.RECORD_ONLY
-        elif above.is_valid and (self.rule.follows_parent or not above.is_remote):
-            decision = Decision.RECORD_AND_SAMPLE if above.trace_flags.sampled else Decision.DROP
+        elif parent_span_context.is_valid and (
+            self.rule.follows_parent or not parent_span_context.is_remote
+        ):
+            decision = (
+                Decision.RECORD_AND_SAMPLE
+                if parent_span_context.trace_flags.sampled
+                else Decision.DROP
+            )
         elif name == semconv.PRODUCE_SPAN.name:
             # The broker has applied the ratio already, before paying for a span.
             decision = Decision.RECORD_AND_SAMPLE
         elif trace_id & TraceIdRatioBased.TRACE_ID_LIMIT >= self._bound:
+            # The trace falls outside the ratio, by the same test that the SDK's sampler makes.
             decision = Decision.DROP
         elif self.rule.follows_parent and _begins_routine(name, kind, attributes):
             decision = Decision.RECORD_ONLY
         else:
             decision = Decision.RECORD_AND_SAMPLE
-        kept = None if decision is Decision.DROP else attributes
-        return SamplingResult(decision, kept, above.trace_state)
+        kept_attributes = None if decision is Decision.DROP else attributes
+        return SamplingResult(decision, kept_attributes, parent_span_context.trace_state)
 
     def get_description(self) -> str:
         return f"WorkSampler{{{self.rule}}}"
@@ -142,6 +161,7 @@ def _begins_routine(name: str, kind: SpanKind | None, attributes: Attributes) ->
 
 
 def _as_sampled(span: ReadableSpan, context: trace.SpanContext) -> ReadableSpan:
+    """Returns a copy of a routine span with the sampled flag, without which it is not exported."""
     flags = TraceFlags(context.trace_flags | TraceFlags.SAMPLED)
     return ReadableSpan(
         name=span.name,

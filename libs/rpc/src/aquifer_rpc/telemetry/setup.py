@@ -52,11 +52,11 @@ def telemetry(
     _configure_propagators()
     with ExitStack() as stack:
         timeout_s = settings.export_timeout_s
-        span_sinks = _exporters(settings, "TRACES", span_exporter, ConsoleSpanExporter)
-        metric_sinks = _exporters(settings, "METRICS", metric_exporter, ConsoleMetricExporter)
-        if metric_sinks:
+        span_exporters = _exporters(settings, "TRACES", span_exporter, ConsoleSpanExporter)
+        metric_exporters = _exporters(settings, "METRICS", metric_exporter, ConsoleMetricExporter)
+        if metric_exporters:
             meters = _meter_provider(
-                settings, metric_sinks, _resource(settings, service_name, attributes)
+                settings, metric_exporters, _resource(settings, service_name, attributes)
             )
             metrics.set_meter_provider(meters)
             meters.get_meter("aquifer_rpc").create_observable_gauge(
@@ -64,14 +64,14 @@ def telemetry(
             )
             start_at_zero()
             stack.callback(
-                _bounded, lambda: meters.shutdown(timeout_s * 1000), timeout_s, "metrics"
+                _run_with_timeout, lambda: meters.shutdown(timeout_s * 1000), timeout_s, "metrics"
             )
-        if span_sinks:
+        if span_exporters:
             traces = _tracer_provider(
-                settings, span_sinks, _resource(settings, service_name, attributes)
+                settings, span_exporters, _resource(settings, service_name, attributes)
             )
             trace.set_tracer_provider(traces)
-            stack.callback(_bounded, traces.shutdown, timeout_s, "traces")
+            stack.callback(_run_with_timeout, traces.shutdown, timeout_s, "traces")
             stack.enter_context(sampling.foreground())
         yield
 
@@ -87,16 +87,21 @@ def instance_id_in_environment() -> str:
 
 
 def _configure_propagators() -> None:
-    """Apply OTEL_PROPAGATORS. `opentelemetry.propagate` would fail on import for one that is not installed."""
-    chosen = variables.variable("OTEL_PROPAGATORS").lower().replace(",", " ").split()
-    if not chosen:
+    """Sets the formats for passing traces on from `OTEL_PROPAGATORS`, skipping any that is not installed.
+
+    `opentelemetry.propagate` is not used for this, because its import fails on such a name.
+    """
+    requested = variables.variable("OTEL_PROPAGATORS").lower().replace(",", " ").split()
+    if not requested:
         return
     installed = entry_points(group="opentelemetry_propagator")
-    if set(chosen) - installed.names - {"none"}:
+    if set(requested) - installed.names - {"none"}:
         variables.ignore("OTEL_PROPAGATORS", ", ".join([*sorted(installed.names), "none"]))
-    found = [installed[name].load()() for name in dict.fromkeys(chosen) if name in installed.names]
-    if found or "none" in chosen:
-        use_propagator(CompositePropagator(found))
+    propagators = [
+        installed[name].load()() for name in dict.fromkeys(requested) if name in installed.names
+    ]
+    if propagators or "none" in requested:
+        use_propagator(CompositePropagator(propagators))
 
 
 def _exporters[E](
@@ -105,16 +110,22 @@ def _exporters[E](
     otlp: Callable[[variables.Destination], E],
     console: Callable[[], E],
 ) -> list[E]:
-    chosen = variables.exporters(settings, signal)
-    found = [console()] if "console" in chosen else []
-    if "otlp" in chosen and (destination := variables.destination(settings, signal)):
-        found.append(otlp(destination))
-    return found
+    """Creates a signal's configured exporters, with the factories `otlp` and `console`."""
+    requested = variables.exporters(settings, signal)
+    exporters = [console()] if "console" in requested else []
+    if "otlp" in requested and (destination := variables.destination(settings, signal)):
+        exporters.append(otlp(destination))
+    return exporters
 
 
 def _resource(
     settings: TelemetrySettings, service_name: str, more: Mapping[str, str] | None = None
 ) -> Resource:
+    """Returns the attributes that identify this process in its telemetry.
+
+    `more` overrides the defaults, the `OTEL_*` variables override `more`, and the setting
+    `instance_id` overrides them all.
+    """
     attributes = {
         "service.name": service_name,
         "service.namespace": "aquifer",
@@ -131,15 +142,17 @@ def _resource(
 def _tracer_provider(
     settings: TelemetrySettings, exporters: list[SpanExporter], resource: Resource
 ) -> TracerProvider:
-    length = variables.number("OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT", SPAN_ATTRIBUTE.most)
+    max_attribute_length = variables.number(
+        "OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT", SPAN_ATTRIBUTE.most
+    )
     provider = TracerProvider(
         resource=resource,
         sampler=sampling.WorkSampler(sampling.SamplingRule.of(settings)),
         shutdown_on_exit=False,
-        span_limits=SpanLimits(max_attribute_length=int(length)),
+        span_limits=SpanLimits(max_attribute_length=int(max_attribute_length)),
     )
-    queue = variables.setting(settings, "max_queue_spans", "OTEL_BSP_MAX_QUEUE_SIZE")
-    batch = variables.number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", _MAX_BATCH_SPANS)
+    queue_size = variables.setting(settings, "max_queue_spans", "OTEL_BSP_MAX_QUEUE_SIZE")
+    batch_size = variables.number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", _MAX_BATCH_SPANS)
     delay_ms = variables.number("OTEL_BSP_SCHEDULE_DELAY", _SPAN_DELAY_MS)
     timeout_ms = variables.setting(
         settings, "export_timeout_s", "OTEL_BSP_EXPORT_TIMEOUT", scale=1000
@@ -148,9 +161,9 @@ def _tracer_provider(
         provider.add_span_processor(
             sampling.FailureKeepingProcessor(
                 exporter,
-                max_queue_size=int(queue),
+                max_queue_size=int(queue_size),
                 schedule_delay_millis=delay_ms,
-                max_export_batch_size=int(min(batch, queue)),
+                max_export_batch_size=int(min(batch_size, queue_size)),
                 export_timeout_millis=timeout_ms,
             )
         )
@@ -167,7 +180,7 @@ def _meter_provider(
         settings, "export_timeout_s", "OTEL_METRIC_EXPORT_TIMEOUT", scale=1000
     )
     readers = [ForgettingReader(exporter, interval_ms, timeout_ms) for exporter in exporters]
-    # The SDK's default buckets suit milliseconds: the first ends at 5.
+    # The SDK's default buckets suit milliseconds: the first ends at 5. These span 1 ms to 500 s.
     buckets_s = [step * 10**power / 1000 for power in range(6) for step in (1, 2.5, 5)]
     durations = View(
         instrument_type=Histogram,
@@ -182,9 +195,10 @@ def _meter_provider(
     return provider
 
 
-def _bounded(action: Callable[[], None], timeout_s: float, what: str) -> None:
-    """Runs a shutdown with a timeout, because the SDK's own may wait for half a minute when the
-    collector is unavailable.
+def _run_with_timeout(action: Callable[[], None], timeout_s: float, what: str) -> None:
+    """Runs a provider's shutdown in a thread, and waits for at most `timeout_s`.
+
+    The SDK's own shutdown may wait for half a minute when the collector is unavailable.
     """
     thread = threading.Thread(target=action, name=f"telemetry-{what}", daemon=True)
     thread.start()

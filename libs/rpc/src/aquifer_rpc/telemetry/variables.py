@@ -48,7 +48,7 @@ def otlp_name(signal: Signal, option: str) -> str:
 
 
 def number(name: str, default: float) -> float:
-    """Return a variable that holds a positive integer."""
+    """Returns the positive integer in a variable, or `default` if it is unset or invalid."""
     value = variable(name)
     if value.isdecimal() and int(value) > 0:
         return int(value)
@@ -58,7 +58,7 @@ def number(name: str, default: float) -> float:
 
 
 def fraction(name: str, default: float) -> float:
-    """Return a variable that holds a number from 0 to 1."""
+    """Returns the number from 0 to 1 in a variable, or `default` if it is unset or invalid."""
     value = variable(name)
     with suppress(ValueError):
         if 0 <= float(value) <= 1:
@@ -69,31 +69,39 @@ def fraction(name: str, default: float) -> float:
 
 
 def setting(settings: TelemetrySettings, field: str, name: str, *, scale: int = 1) -> float:
-    """Return a numeric setting or the variable standing in for it, in the variable's unit (`scale`
-    per unit of the setting).
+    """Returns the setting `field` if it was set, else the variable `name`, else the field's default.
+
+    The result is in the variable's unit. `scale` converts the setting to that unit.
     """
     own: float = getattr(settings, field) * scale
     return own if field in settings.model_fields_set else number(name, own)
 
 
 def exporters(settings: TelemetrySettings, signal: Signal) -> set[str]:
-    """Return which of `otlp` and `console` a signal goes to; none unless an endpoint or exporter is configured."""
+    """Returns the names of a signal's exporters, out of `otlp` and `console`.
+
+    The set is empty if nothing is configured, or if `none` or `OTEL_SDK_DISABLED` turns the signal
+    off. Otherwise, Aquifer's own endpoint always adds `otlp`, and an endpoint variable adds it if
+    no exporter is named.
+    """
     name = f"OTEL_{signal}_EXPORTER"
-    chosen = {part.strip() for part in variable(name).lower().split(",")} - {""}
-    if "none" in chosen or variable("OTEL_SDK_DISABLED").lower() == "true":
+    requested = {part.strip() for part in variable(name).lower().split(",")} - {""}
+    if "none" in requested or variable("OTEL_SDK_DISABLED").lower() == "true":
         return set()
-    known = chosen & {"otlp", "console"}
-    if known != chosen:
+    supported = requested & {"otlp", "console"}
+    if supported != requested:
         ignore(name, "otlp, console or none")
     if settings.otlp_endpoint is not None or (
-        not known and variable(otlp_name(signal, "ENDPOINT"))
+        not supported and variable(otlp_name(signal, "ENDPOINT"))
     ):
-        known.add("otlp")
-    return known
+        supported.add("otlp")
+    return supported
 
 
 def destination(settings: TelemetrySettings, signal: Signal) -> Destination | None:
-    """Return where a signal's OTLP exporter sends; None if the variable is not a URL.
+    """Returns where a signal's OTLP exporter sends, or None if the endpoint variable is not a URL.
+
+    Aquifer's own endpoint wins over the `OTEL_*` variables, and always uses gRPC.
 
     Raises:
         InvalidConfigurationError: Aquifer's own endpoint is not a URL with a port.
@@ -112,15 +120,16 @@ def destination(settings: TelemetrySettings, signal: Signal) -> Destination | No
     if protocol not in _DEFAULT_ENDPOINTS:
         ignore(otlp_name(signal, "PROTOCOL"), "grpc or http/protobuf")
         protocol = "http/protobuf" if protocol.startswith("http") else "grpc"
-    name = otlp_name(signal, "ENDPOINT")
-    url = variable(name) or _DEFAULT_ENDPOINTS[protocol]
+    endpoint_variable = otlp_name(signal, "ENDPOINT")
+    url = variable(endpoint_variable) or _DEFAULT_ENDPOINTS[protocol]
     if protocol == "grpc" and "://" not in url:
         insecure = variable(otlp_name(signal, "INSECURE")).lower() == "true"
         url = f"{'http' if insecure else 'https'}://{url}"
-    elif protocol != "grpc" and signal not in name:
+    elif protocol != "grpc" and signal not in endpoint_variable:
+        # Over HTTP, the general endpoint is a base URL. A signal's own endpoint is used as it is.
         url = f"{url.rstrip('/')}/v1/{signal.lower()}"
     if not _is_url(url):
-        ignore(name, "an http:// or https:// URL")
+        ignore(endpoint_variable, "an http:// or https:// URL")
         return None
     return Destination(signal=signal, url=url, is_grpc=protocol == "grpc", timeout_s=timeout_s)
 

@@ -1,4 +1,7 @@
-"""Exports error counters as 0 before their first error. `increase()` does not see a series that begins at 1."""
+"""Exports error counters as 0 before their first error.
+
+Prometheus's `increase()` would miss the first error of a series that begins at 1.
+"""
 
 from collections.abc import Mapping
 from typing import Final

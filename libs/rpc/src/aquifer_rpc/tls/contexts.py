@@ -13,16 +13,18 @@ def new_context(
 ) -> ssl.SSLContext:
     """Creates a context that verifies certificates as Java does.
 
-    Any trusted certificate ends a chain, also that of an intermediate CA.
-    The key usage and key identifier extensions are optional, although Python's default requires them.
+    Any trusted certificate ends a chain, even that of an intermediate CA. The key usage and key
+    identifier extensions are optional, although Python's default requires them.
 
     Args:
-        server: whether the context accepts connections. It asks for no certificate until `verify_mode` is set.
-        ca_path: a PEM file of trusted CAs, or a folder in OpenSSL's layout.
-        ca_pem: trusted CAs as text. A client with neither trusts the system's CAs.
+        server: Whether the context accepts connections. Such a context asks for no client
+            certificate until `verify_mode` is set.
+        ca_path: A PEM file of trusted CAs, or a folder in OpenSSL's layout.
+        ca_pem: Trusted CAs as text. A client with neither this nor `ca_path` trusts the system's
+            CAs.
 
     Raises:
-        OSError: the CAs cannot be loaded.
+        OSError: The CAs cannot be loaded.
     """
     is_folder = bool(ca_path) and is_dir(Path(ca_path or ""))
     context = ssl.create_default_context(
@@ -38,7 +40,7 @@ def new_context(
 class ReloadingContext(ssl.SSLContext):
     """Delegates each new connection to the latest context, because a server's context cannot be replaced.
 
-    This is the only method that asyncio and uvloop call on a server's context.
+    `wrap_bio` is the only method that asyncio and uvloop call on a server's context.
     """
 
     def __new__(cls, newest: Callable[[], ssl.SSLContext]) -> ReloadingContext:

@@ -41,10 +41,11 @@ class TlsMaterial:
 
 
 class TlsFiles:
-    """CAs, certificates and key, reloaded on change. The last valid set stays in use.
+    """The files of CAs, certificates and key, reloaded on change. The last valid set stays in use.
 
-    Changes are detected with stat, following symlinks. A mismatched key or a partial, missing or
-    unreadable file is logged once and counted on every check.
+    A change is detected by the files' *fingerprint*, which is taken from `stat` and follows
+    symlinks. A mismatched key, or a partial, missing or unreadable file, is *refused*: it is logged
+    once, and counted on every check.
     """
 
     def __init__(
@@ -57,17 +58,17 @@ class TlsFiles:
         password: str | None = None,
         read: Callable[[], TlsMaterial] | None = None,
     ) -> None:
-        """Reads the files. Certificates and key may be in one file.
+        """Reads the files. The certificates and the key may be in one file.
 
         Args:
-            authorities: CAs that the peer's certificate must chain to.
-            certificates: this side's certificate chain.
-            key: private key of the chain's first certificate.
+            authorities: The CAs that the peer's certificate must chain to.
+            certificates: This side's certificate chain.
+            key: The private key of the chain's first certificate.
             interval_s: `current` checks the files at most this often.
-            read: replaces `read_pem_files`, for files of another format.
+            read: Replaces `read_pem_files`, for files of another format.
 
         Raises:
-            InvalidConfigurationError: a file is unreadable, or the key does not match the
+            InvalidConfigurationError: A file is unreadable, or the key does not match the
                 certificate.
         """
         if (certificates is None) is not (key is None):
@@ -86,9 +87,9 @@ class TlsFiles:
         )
         self._interval_s = interval_s
         self._next_look_s = time.monotonic() + interval_s
-        self._refused = False
+        self._was_refused = False
         # Stat before reading, so that a concurrent change triggers another read.
-        self._seen = self._fingerprint()
+        self._loaded_fingerprint = self._fingerprint()
         self.material = self._read()
 
     def current(self) -> TlsMaterial:
@@ -98,30 +99,30 @@ class TlsFiles:
         return self.material
 
     def look(self) -> None:
-        """Reload the files if they changed. Never raises."""
+        """Reloads the files if they have changed or were last refused. Never raises."""
         self._next_look_s = time.monotonic() + self._interval_s
         try:
-            found = self._fingerprint()
-            if found == self._seen and not self._refused:
+            fingerprint = self._fingerprint()
+            if fingerprint == self._loaded_fingerprint and not self._was_refused:
                 return
             material = self._read()
-            if self._fingerprint() != found:
-                return  # being written; retry at the next check
+            if self._fingerprint() != fingerprint:
+                return  # The files are being written, so the next check reads them again.
         except InvalidConfigurationError as error:
             self._refuse(error)
             return
-        self._seen = found
+        self._loaded_fingerprint = fingerprint
         changed, self.material = material != self.material, material
-        if changed or self._refused:
-            self._refused = False
+        if changed or self._was_refused:
+            self._was_refused = False
             _READS.add(1, {semconv.OUTCOME.key: "ok"})
             logger.info("tls_files_read", files=self._names())
 
     def _refuse(self, error: InvalidConfigurationError) -> None:
         _READS.add(1, {semconv.OUTCOME.key: "refused"})
-        if not self._refused:
+        if not self._was_refused:
             logger.warning("tls_files_refused", files=self._names(), error=error.message)
-        self._refused = True
+        self._was_refused = True
 
     def _names(self) -> list[str]:
         return [str(path) for path in self._paths]
@@ -133,10 +134,13 @@ class TlsFiles:
 def read_pem_files(
     *, authorities: Path | None, certificates: Path | None, key: Path | None, password: str
 ) -> TlsMaterial:
-    """Reads and validates PEM files. The password may be empty, but without one OpenSSL would prompt for it.
+    """Reads and validates PEM files.
+
+    `password` may be empty, but is always passed on, because OpenSSL would otherwise prompt for
+    one.
 
     Raises:
-        InvalidConfigurationError: a file is unreadable, or the key does not match the certificate.
+        InvalidConfigurationError: A file is unreadable, or the key does not match the certificate.
     """
     material = TlsMaterial(
         authorities=_bytes(authorities), certificates=_bytes(certificates), key=_bytes(key)
@@ -189,6 +193,12 @@ def _state(path: Path) -> tuple[int, int, int, int, int]:
 
 
 def _bytes(path: Path | None) -> bytes | None:
+    """Returns a PEM file's content without a byte order mark, or None if there is no path.
+
+    Raises:
+        InvalidConfigurationError: The file is unreadable, is not text, or has a BEGIN marker that
+            is not on a line of its own.
+    """
     if path is None:
         return None
     try:
@@ -196,7 +206,8 @@ def _bytes(path: Path | None) -> bytes | None:
     except OSError as error:
         raise _unreadable(path, error) from None
     try:
-        # The result is not used, because OpenSSL reads the file itself, and gRPC must get the same blocks.
+        # This only checks that the file is text. The normalized text is not used, because OpenSSL
+        # reads the file itself, and gRPC must get the same PEM blocks.
         decode_edited_text(data)
     except NotUtf8Error as error:
         raise _invalid(
@@ -205,9 +216,9 @@ def _bytes(path: Path | None) -> bytes | None:
     # OpenSSL skips a leading byte order mark, but gRPC's BoringSSL would skip the whole block.
     data = data.removeprefix(codecs.BOM_UTF8)
     for number, line in enumerate(data.split(b"\n"), start=1):
-        if (line.rfind(b"-----BEGIN") > 0 or b"-----\r" in line.rstrip()) and not line.startswith(
-            b"#"
-        ):
+        # Either something precedes the marker, or the file's lines end with a bare CR.
+        has_misplaced_marker = line.rfind(b"-----BEGIN") > 0 or b"-----\r" in line.rstrip()
+        if has_misplaced_marker and not line.startswith(b"#"):
             raise _invalid(
                 f"{path}: line {number}: -----BEGIN must be on its own line; remove indentation or a"
                 " byte order mark before it, and end lines with LF or CRLF"

@@ -43,10 +43,9 @@ class _Connection:
 class ReloadingChannel(grpc.aio.Channel):
     """A channel whose calls begin with the newest certificates.
 
-    Calls in progress end on the connection on which they began.
-
-    The files are checked when a call starts, at most once per interval. A replaced connection is
-    closed after its last call.
+    The files are checked when a call starts, at most once per interval. If they have changed, a new
+    connection is made and the old one is *retired*: its calls in progress finish, and a task closes
+    it after the last one.
     """
 
     def __init__(self, make: Make, files: TlsFiles) -> None:
@@ -58,16 +57,16 @@ class ReloadingChannel(grpc.aio.Channel):
         self._make = make
         self._files = files
         self._material = files.current()
-        self._connection = self._made()
+        self._connection = self._new_connection()
         self._retired: dict[asyncio.Task[None], _Connection] = {}
         self._closed = False
 
     def connection(self) -> _Connection:
-        """The connection for new calls."""
+        """Returns the connection for new calls, after replacing it if the TLS files have changed."""
         material = self._files.current()
         if material is not self._material and not self._closed:
             self._material = material
-            former, self._connection = self._connection, self._made()
+            former, self._connection = self._connection, self._new_connection()
             self._retire(former)
         return self._connection
 
@@ -78,7 +77,7 @@ class ReloadingChannel(grpc.aio.Channel):
         await self.close()
 
     async def close(self, grace: float | None = None) -> None:
-        """Closes every connection; calls in progress fail after the grace."""
+        """Closes the current and the retired connections. Calls in progress fail after `grace`."""
         self._closed = True
         retired, self._retired = self._retired, {}
         for task in retired:
@@ -123,7 +122,7 @@ class ReloadingChannel(grpc.aio.Channel):
         finally:
             connection.ended()
 
-    def _made(self) -> _Connection:
+    def _new_connection(self) -> _Connection:
         return _Connection(channel=self._make(client_credentials(self._material)))
 
     def _retire(self, former: _Connection) -> None:
@@ -132,13 +131,13 @@ class ReloadingChannel(grpc.aio.Channel):
         # Do not inherit the request id and span of the triggering call.
         task = asyncio.create_task(self._close_unused(former), context=contextvars.Context())
         self._retired[task] = former
-        task.add_done_callback(self._retired_is_closed)
+        task.add_done_callback(self._on_retired_closed)
 
     async def _close_unused(self, former: _Connection) -> None:
         await former.unused.wait()
         await former.channel.close()
 
-    def _retired_is_closed(self, task: asyncio.Task[None]) -> None:
+    def _on_retired_closed(self, task: asyncio.Task[None]) -> None:
         self._retired.pop(task, None)
         if not task.cancelled() and (error := task.exception()) is not None:
             logger.warning("connection_not_closed", error=str(error), exc_info=error)
@@ -158,6 +157,7 @@ class _Callable:
         self._inner: Any = None
 
     def __call__(self, *request: Any, **options: Any) -> Any:
+        """Starts a call on the newest connection, which stays open until the call has ended."""
         connection = self._owner.connection()
         if connection is not self._connection:
             self._inner = getattr(connection.channel, self._shape)(*self._args, **self._kwargs)

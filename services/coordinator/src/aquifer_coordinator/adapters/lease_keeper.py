@@ -1,4 +1,7 @@
-"""Renews a coordinator's leases from a thread while its event loop is too busy to."""
+"""Renews a coordinator's shard leases from a thread while its event loop is too busy to do so.
+
+A *claim* is the call to the metadata service that renews the leases.
+"""
 
 import asyncio
 import threading
@@ -58,11 +61,12 @@ class LeaseKeeper:
         self._last = None if claim is None else (claim, self._now_s())
 
     def check(self) -> None:
-        """Renews the leases if that is overdue, unless the event loop is stuck."""
+        """Repeats the last claim if a renewal is overdue, unless the event loop has been stuck for `STUCK_S`."""
         if (last := self._last) is None:
             return
         (claim, claimed_s), now_s = last, self._now_s()
-        if now_s - max(claimed_s, self._renewed_s) >= _OVERDUE_S and now_s - claimed_s < STUCK_S:
+        is_overdue = now_s - max(claimed_s, self._renewed_s) >= _OVERDUE_S
+        if is_overdue and now_s - claimed_s < STUCK_S:
             self._renew(claim)
             self._renewed_s = now_s
             logger.warning("lease_renewed_late", overdue_s=round(now_s - claimed_s, 1))

@@ -21,7 +21,8 @@ class Gauges:
         self._ownership = ownership
         known = {metric for metric, _, _ in self._read()}
         self._gauges = {metric: meter.create_gauge(**metric.arguments) for metric in known}
-        # An observed series ends when its shard moves. One that is set would be exported for ever.
+        # The load is an observable gauge, so that a shard's series ends when the shard moves away.
+        # A series of an ordinary gauge would be exported for ever.
         self._loads: list[metrics.Observation] = []
         meter.create_observable_gauge(
             **semconv.SHARD_LOAD.arguments, callbacks=[lambda _: self._loads]
@@ -39,18 +40,23 @@ class Gauges:
         ]
 
     def _read(self) -> Iterable[tuple[semconv.Metric, float, dict[str, str]]]:
-        served, followed = self._ownership.served, self._ownership.followed
+        """Yields the metric, current value and attributes of each ordinary gauge."""
+        owned_shards, standby_tails = self._ownership.served, self._ownership.followed
         role = semconv.COORDINATOR_ROLE.key
-        yield semconv.COORDINATOR_SHARDS, len(served), {role: "owner"}
-        yield semconv.COORDINATOR_SHARDS, len(followed), {role: "standby"}
-        yield semconv.COORDINATOR_LOGS, sum(len(shard.sequencer.logs) for shard in served), {}
+        yield semconv.COORDINATOR_SHARDS, len(owned_shards), {role: "owner"}
+        yield semconv.COORDINATOR_SHARDS, len(standby_tails), {role: "standby"}
+        yield semconv.COORDINATOR_LOGS, sum(len(shard.sequencer.logs) for shard in owned_shards), {}
         yield (
             semconv.COORDINATOR_BACKLOG,
-            max((shard.journal.unsaved_bytes for shard in served), default=0),
+            max((shard.journal.unsaved_bytes for shard in owned_shards), default=0),
             {},
         )
-        age_s = max((shard.journal.mirror.unmirrored_s for shard in served), default=0)
+        age_s = max((shard.journal.mirror.unmirrored_s for shard in owned_shards), default=0)
         yield semconv.COORDINATOR_MIRROR_AGE, age_s, {}
-        results = [shard.sequencer.results for shard in served]
-        results += [tail.results for tail in followed]
-        yield semconv.COORDINATOR_RESULTS, max((kept.size_bytes for kept in results), default=0), {}
+        result_stores = [shard.sequencer.results for shard in owned_shards]
+        result_stores += [tail.results for tail in standby_tails]
+        yield (
+            semconv.COORDINATOR_RESULTS,
+            max((store.size_bytes for store in result_stores), default=0),
+            {},
+        )

@@ -33,7 +33,8 @@ logger = structlog.get_logger(__name__)
 _CLAIM_S: Final = 1.0
 _CHECKPOINT_S: Final = 30.0
 _TAKEOVER_WAIT_S: Final = 2.0
-# After a failure, a coordinator leaves the lease to others for this long, so that failing ones do not trade it quickly.
+# After a failure, a coordinator leaves the lease to others for this long, so that failing
+# coordinators do not pass a shard back and forth quickly.
 _FAILURE_BACKOFF_S: Final = 30.0
 _PROBLEM_CHARACTERS: Final = 500
 # A move must be planned for longer than a stopped coordinator stays among the candidates.
@@ -48,7 +49,7 @@ _SHARED_IMPEDIMENT_S: Final = 3.0
 
 @dataclass(slots=True)
 class _Followed:
-    """A shard that this process would get next. It `is_read` once the tail has caught up."""
+    """A shard that this process would get next. `is_read` is set once `tail` has caught up."""
 
     info: ShardInfo
     tail: JournalTail
@@ -56,7 +57,7 @@ class _Followed:
 
 
 class _Move(NamedTuple):
-    """A planned handover. The successor `is_ready` once it has read the journal."""
+    """A planned handover. `is_ready` says that the successor has read the shard's journal."""
 
     successor: str
     planned_s: float
@@ -94,7 +95,14 @@ class Ownership:
         *,
         keeper: LeaseKeeper | None = None,
     ) -> None:
-        """`ports_of` takes the cluster id. `storage_problem` is empty while the storage service can be used."""
+        """Prepares the loops without starting them.
+
+        Args:
+            ports_of: Returns the services that a shard uses, given the cluster id.
+            address: Returns the address at which brokers reach this process.
+            storage_problem: Returns why the storage service cannot be used, or an empty string.
+            keeper: Renews the leases while the event loop is busy.
+        """
         self._storage_problem = storage_problem
         self._keeper = keeper
         self._last_failure = ("", 0.0)
@@ -107,10 +115,10 @@ class Ownership:
         self._terms: dict[int, Term] = {}
         self._followed: dict[int, _Followed] = {}
         self._moves: dict[int, _Move] = {}
-        self._has_several = False
+        self._has_several_shards = False
         self.meter: Final = LoadMeter(self._now_s, time.process_time)
         self._claimed_s = self._now_s() - LEASE_S
-        self._yields_from_s = 0.0
+        self._may_yield_after_s = 0.0
         self._impeded_since_s: float | None = None
         self._claim_error: AquiferError | None = None
         self._next_claim = asyncio.Event()
@@ -145,19 +153,20 @@ class Ownership:
         return [followed.tail for followed in self._followed.values()]
 
     async def hand_over(self) -> None:
-        """Gives every shard to its standby, and claims none from now on. Idempotent."""
-        await _all(term.prepare_handover() for term in self._terms.values())
-        has_left, self._is_leaving = self._is_leaving, True
+        """Gives every shard to its standby, and stops claiming shards. A repeated call does nothing."""
+        await _run_all(term.prepare_handover() for term in self._terms.values())
+        was_already_leaving, self._is_leaving = self._is_leaving, True
         await self._running.aclose()
-        if not has_left:
+        if not was_already_leaving:
             await self._withdraw()
         terms, self._terms = self._terms, {}
-        await _all(term.hand_over() for term in terms.values())
+        await _run_all(term.hand_over() for term in terms.values())
 
     async def probe(self) -> None:
-        """Raises unless the metadata service responds.
+        """The server's health probe, which raises unless the metadata service responds.
 
-        An outdated database counts as a response, because its rebuild needs a running cluster.
+        A recent claim is proof enough. An outdated database counts as a response, because its
+        rebuild needs a running cluster.
         """
         if self._now_s() - self._claimed_s < 2 * _CLAIM_S:
             return
@@ -175,7 +184,8 @@ class Ownership:
             UnavailableError: This process owns the shard, but cannot serve it.
         """
         term = self._terms.get(number)
-        if not (self._is_leaving or (term and term.settled.is_set())):
+        is_decided = self._is_leaving or (term and term.settled.is_set())
+        if not is_decided:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_TAKEOVER_WAIT_S):
                     await self._await_takeover(number)
@@ -191,6 +201,7 @@ class Ownership:
         raise UnavailableError(f"shard {number} is not served: {problem}", retry_after_ms=500)
 
     async def _await_takeover(self, number: int) -> None:
+        """Waits for the next claim if the shard has no term here, and then for its takeover, if any."""
         if number not in self._terms:
             # A broker may learn before this process that a shard is new, or was handed over to it.
             self._claims.wake()
@@ -199,6 +210,7 @@ class Ownership:
             await term.settled.wait()
 
     async def _claim(self) -> None:
+        """Makes one claim, remembers its error, and wakes the requests that were waiting for it."""
         finished, self._next_claim = self._next_claim, asyncio.Event()
         try:
             await self._renew()
@@ -210,48 +222,62 @@ class Ownership:
             finished.set()
 
     async def _renew(self) -> None:
-        await _all(self._release(term) for term in self._terms.values() if term.is_over)
-        written = {number: term.written_sequence for number, term in self._terms.items()}
-        asked_s, claim = self._now_s(), self._make_claim()
+        """Renews the leases with one claim, and acts on the shards that the database returns.
+
+        First the leases of ended terms are released. Each remaining term then ends if its shard is
+        lost or should be yielded, and otherwise learns the current WAL epoch and floor. Of the
+        other shards, one that the claim has won begins a term, and one that this process would get
+        next is followed.
+        """
+        await _run_all(self._release(term) for term in self._terms.values() if term.is_over)
+        written_sequences = {number: term.written_sequence for number, term in self._terms.items()}
+        claim_started_s, claim = self._now_s(), self._make_claim()
         shards = await self._store.claim(*claim)
-        self._note_claim(asked_s)
-        may_yield = bool(shards.candidates) and asked_s >= self._yields_from_s
-        impeded_s = self._impeded_s(claim, asked_s)
-        # A process whose event loop is too busy to claim takes no further shard.
+        self._note_claim(claim_started_s)
+        may_yield = bool(shards.candidates) and claim_started_s >= self._may_yield_after_s
+        impeded_s = self._impeded_s(claim, claim_started_s)
+        # The lease keeper's claim only renews, because a process whose event loop is too busy to
+        # claim must take no further shard.
         renewal = claim._replace(shards=claim.shards._replace(wanted=frozenset()))
         self._keep(renewal if any(info.owner == self._id for info in shards.shards) else None)
-        infos = {info.shard: info for info in shards.shards}
+        other_shards = {info.shard: info for info in shards.shards}
         for number, term in self._terms.items():
-            info = infos.pop(number, None)
+            info = other_shards.pop(number, None)
             if info is None or info.term != term.lease.term:
                 term.lose("the lease has ended")
-            elif info.head.sequence < written[number]:
+            elif info.head.sequence < written_sequences[number]:
                 term.lose("the database lacks rounds that it had")
             elif may_yield and (reason := _reason_to_yield(term, claim, shards, impeded_s)):
                 term.lose(reason)
             elif term.shard is not None and not term.is_over:
                 term.shard.advance(shards.wal_epoch, shards.wal_floor)
                 term.shard.journal.mirror.shard_count = len(shards.shards)
-        self._has_several = len(shards.shards) > 1
-        # Without candidates, every coordinator has an impediment.
+        self._has_several_shards = len(shards.shards) > 1
+        # There are no candidates if every coordinator has an impediment, but the plan needs one.
         plan = make_plan(shards.shards, shards.candidates or {claim.address: frozenset()})
         self._note_moves(plan, shards)
-        earlier, self._followed = self._followed, {}
-        for number, info in infos.items():
-            followed = earlier.get(number) or _Followed(info, JournalTail(self._store))
+        previously_followed, self._followed = self._followed, {}
+        for number, info in other_shards.items():
+            followed = previously_followed.get(number) or _Followed(info, JournalTail(self._store))
             followed.info = info
-            # A restarted process also waits for the lease of its predecessor.
+            # This process is next if the plan says so, or if it has restarted and its predecessor
+            # at the same address still holds the lease.
             is_next = claim.address in (plan.successors.get(number), info.owner and info.address)
             if info.owner == self._id:
-                await self._begin(info, followed.tail, shards)
-            elif is_next or not self._has_several:
+                await self._begin_term(info, followed.tail, shards)
+            elif is_next or not self._has_several_shards:
                 self._followed[number] = followed
                 if not info.owner and number not in claim.shards.wanted:
-                    self._claims.wake()
+                    self._claims.wake()  # The shard is free, so ask for it at once.
 
     def _note_claim(self, asked_s: float) -> None:
+        """Records a successful claim. After a late one, this process yields no shard for `_RECOUNT_S`.
+
+        Brokers may have voted it unreachable while it was busy, and need time to take back their
+        votes.
+        """
         if self._terms and self._now_s() - self._claimed_s > _LATE_CLAIM_S:
-            self._yields_from_s = self._now_s() + _RECOUNT_S
+            self._may_yield_after_s = self._now_s() + _RECOUNT_S
         self._claimed_s = asked_s
 
     def _impeded_s(self, claim: Claim, asked_s: float) -> float:
@@ -262,9 +288,10 @@ class Ownership:
         return asked_s - self._impeded_since_s
 
     async def _withdraw(self) -> None:
-        """Makes this process's last claim.
+        """Makes a last claim, which tells the database to stop counting this process as running.
 
-        Counted beside its replacement, it would give a small cluster more shards for good.
+        Otherwise it would be counted together with its replacement, and a small cluster would get
+        more shards for good. Nothing is sent unless the previous claim was recent.
         """
         if self._now_s() - self._claimed_s < 2 * _CLAIM_S:
             claim = self._make_claim()
@@ -273,6 +300,11 @@ class Ownership:
                 await self._store.claim(*claim._replace(shards=last))
 
     def _make_claim(self) -> Claim:
+        """Builds the next claim, with a report on each owned shard and the shards that are wanted.
+
+        A followed shard is wanted once its journal has been read, or if it has no owner. In a
+        cluster with one shard, that shard is always wanted.
+        """
         self.meter.sample({shard.lease.shard: shard.batches for shard in self.served})
         reports = {
             number: ShardReport(
@@ -292,28 +324,30 @@ class Ownership:
             self._address(),
             max((report.problem for report in reports.values()), default=""),
             self._impediment()[:_PROBLEM_CHARACTERS],
-            ShardClaim(wanted if self._has_several else frozenset([FIRST_SHARD]), reports),
+            ShardClaim(wanted if self._has_several_shards else frozenset([FIRST_SHARD]), reports),
         )
 
     def _note_moves(self, plan: Plan, shards: Shards) -> None:
-        earlier, self._moves = self._moves, {}
+        """Records which of this process's shards the plan moves, since when, and if the successor is ready."""
+        previous_moves, self._moves = self._moves, {}
         for number in plan.moves & self._terms.keys():
-            successor, move = plan.successors[number], earlier.get(number)
+            successor, move = plan.successors[number], previous_moves.get(number)
             planned_s = move.planned_s if move and move.successor == successor else self._claimed_s
             is_ready = number in shards.candidates.get(successor, ())
             self._moves[number] = _Move(successor, planned_s, is_ready)
 
     async def _move(self) -> None:
-        """Ends the terms of the shards that are due to move. The loop of claims then releases their leases."""
+        """Ends the terms of the shards that are due to move. The claim loop then releases their leases."""
         for number, term in tuple(self._terms.items()):
-            if self._is_due(number, term):
+            if self._is_due_to_move(number, term):
                 await term.prepare_handover()
-            if self._is_due(number, term):
+            # The plan may have changed during the preparation.
+            if self._is_due_to_move(number, term):
                 logger.info("shard_moving", shard=number, to=self._moves[number].successor)
                 await term.step_down()
                 self._claims.wake()
 
-    def _is_due(self, number: int, term: Term) -> bool:
+    def _is_due_to_move(self, number: int, term: Term) -> bool:
         if term.is_over or (move := self._moves.get(number)) is None:
             return False
         return move.is_ready and self._claimed_s - move.planned_s >= _SETTLE_S
@@ -325,18 +359,21 @@ class Ownership:
     def _impediment(self) -> str:
         """Returns why this process should leave the leases to another coordinator; usually empty.
 
-        A damaged journal is no reason among several shards: it would cost each coordinator in turn its intact ones.
+        The reason is an unusable storage service, or a term's failure, which still counts for
+        `_FAILURE_BACKOFF_S` after the last term has ended. If there are several shards, a damaged
+        journal does not count, because each coordinator that took that shard would then lose its
+        intact shards.
         """
         if self._terms:
             failure = max(
-                "" if term.is_damaged and self._has_several else term.failure
+                "" if term.is_damaged and self._has_several_shards else term.failure
                 for term in self._terms.values()
             )
             self._last_failure = failure, self._now_s() + _FAILURE_BACKOFF_S
         failure, until_s = self._last_failure
         return self._storage_problem() or (failure if self._now_s() < until_s else "")
 
-    async def _begin(self, info: ShardInfo, tail: JournalTail, shards: Shards) -> None:
+    async def _begin_term(self, info: ShardInfo, tail: JournalTail, shards: Shards) -> None:
         term = self._terms[info.shard] = Term(
             info,
             tail,
@@ -349,23 +386,26 @@ class Ownership:
         await term.start()
 
     async def _release(self, term: Term) -> None:
-        """Releases the lease of an ended term.
+        """Releases the lease of an ended term, after checking that the database still has its rounds.
 
-        The term is kept until then, so that it is never resumed with fresh state.
+        The term stays in `_terms` until then, so that the same lease is never resumed with fresh
+        state.
         """
         if all(other.is_over for other in self._terms.values()):
-            self._keep(None)
+            self._keep(None)  # No lease is left for the lease keeper to renew.
         await self._store.require_round(term.lease.shard, term.written_sequence)
         await self._store.release(term.lease)
         await term.stop()
         del self._terms[term.lease.shard]
 
     async def _follow(self) -> None:
+        """Reads the new rounds of each followed shard's journal."""
+
         async def read(followed: _Followed) -> None:
             await followed.tail.catch_up(followed.info)
             followed.is_read = True
 
-        await _all(map(read, self._followed.values()))
+        await _run_all(map(read, self._followed.values()))
 
 
 def _reason_to_yield(term: Term, claim: Claim, shards: Shards, impeded_s: float) -> str:
@@ -377,7 +417,7 @@ def _reason_to_yield(term: Term, claim: Claim, shards: Shards, impeded_s: float)
     return ""
 
 
-async def _all(steps: Iterable[Awaitable[None]]) -> None:
+async def _run_all(steps: Iterable[Awaitable[None]]) -> None:
     """Runs one step for each of some shards at the same time, and raises the first error once all have ended."""
     for outcome in await asyncio.gather(*steps, return_exceptions=True):
         if outcome is not None:

@@ -1,4 +1,4 @@
-"""Continues the traces of requests into the write of their round, which a background loop makes."""
+"""Continues the traces of requests into the write of their journal round, which a background loop makes."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -11,7 +11,7 @@ _TRACER: Final = trace.get_tracer("aquifer_coordinator")
 
 
 class RoundSpans:
-    """Implements `RoundTracing`. A round without a sampled request is routine."""
+    """Implements `RoundTracing`. A round without a sampled request gets no span of its own, so it is routine."""
 
     def current_request(self) -> trace.Span | None:
         span = trace.get_current_span()
@@ -19,7 +19,10 @@ class RoundSpans:
 
     @contextmanager
     def writing(self, requests: Sequence[object]) -> Iterator[None]:
-        """The round's span is a child of the first request, and is linked with the others in both directions."""
+        """Opens a span for writing the round that `requests`, which are spans, are waiting for.
+
+        The span is a child of the first request, and is linked with the others in both directions.
+        """
         if not requests:
             yield
             return
@@ -29,7 +32,7 @@ class RoundSpans:
             context=trace.set_span_in_context(first),
             links=[trace.Link(other.get_span_context()) for other in others],
         ) as span:
-            # A request that timed out has ended.
+            # The span of a request that timed out has ended, and cannot take a link.
             for other in filter(lambda other: other.is_recording(), others):
                 other.add_link(span.get_span_context())
             yield

@@ -18,7 +18,10 @@ _START_INTERVAL_S: Final = 0.2
 
 
 class StorageProbe:
-    """Keeps `problem` current while the caller runs `loop`. The checks cause no request to the bucket."""
+    """Keeps `problem` current while the caller runs `loop`. The checks cause no request to the bucket.
+
+    `problem` says why this process cannot write through the storage service, or is empty.
+    """
 
     def __init__(self, storage: Channel) -> None:
         self.problem = ""
@@ -44,6 +47,7 @@ class StorageProbe:
         self.problem = cause and f"it cannot use the storage service: {cause}"
 
     async def _cause(self) -> str:
+        """Returns why the storage service cannot store objects, or an empty string if it can."""
         if not await self._health.is_serving(retry=True):
             with suppress(AquiferError):  # This call only adds the reason.
                 if trouble := await self._health.dependency_trouble(OBJECT_STORE):

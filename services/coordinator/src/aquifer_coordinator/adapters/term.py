@@ -100,7 +100,7 @@ class Term:
     def end(self) -> None:
         """Ends the term and fails all requests.
 
-        Mirroring continues, because a database that went back may lack the last rounds.
+        Mirroring continues, because a database that has lost commits may lack the last rounds.
         """
         if not self.is_over:
             self.is_over = True
@@ -142,6 +142,10 @@ class Term:
             await self.shard.stop()
 
     async def _take_over(self) -> None:
+        """Makes one attempt at the takeover, and sets `shard` if it succeeds, or else `failure`.
+
+        After a success the journal's tail is dropped, so further calls do nothing.
+        """
         if (tail := self._tail) is None:
             return
         try:
@@ -186,6 +190,7 @@ class Term:
             await self.shard.expire_quiet_producers()
 
     async def _write_mirror(self) -> None:
+        """Uploads the rounds that the mirror lacks, and sets or clears `failure`."""
         if self.shard is not None:
             try:
                 with foreground():
@@ -198,6 +203,8 @@ class Term:
     def _loop(
         self, name: str, body: Callable[[], Awaitable[None]], interval_s: float, retry_s: float
     ) -> SupervisedLoop:
+        """Returns a loop that runs `body` until the term is over, and ends the term if the lease is lost."""
+
         async def run() -> None:
             try:
                 if not self.is_over:
@@ -214,7 +221,7 @@ class Term:
 
 
 async def _handover_step(step: str, work: Callable[[], Awaitable[None]]) -> None:
-    """Runs one step of a handover with a timeout, and only logs a failure: the next owner repeats the work."""
+    """Runs one step of a handover with a timeout. A failure is only logged, as the next owner repeats the work."""
     try:
         with suppress(NotLeaderError):
             async with asyncio.timeout(_HANDOVER_STEP_S):
