@@ -26,7 +26,7 @@ _KEPT_FALLS: Final = 8
 class Basis(StrEnum):
     """Whether every legitimate rise of the start is known.
 
-    It is with DECLARED. RESTORED bounds come from the cluster manifest, and lack later
+    Only DECLARED says so. RESTORED bounds come from the cluster manifest, and lack later
     declarations.
     """
 
