@@ -1,7 +1,9 @@
-"""Copies the recorded fates of deleted records to the bucket, so that no rebuild changes them.
+"""Copies the kept starts from the database to the bucket, so that no rebuild changes them.
 
-A copy gets the number after one that existed before its export began, and counts only if it then is
-the newest. So the newest copy has whatever any process was told is safe.
+A partition's kept start is the offset below which its deleted records are erased. The copies are
+numbered. A new copy gets the number after that of a copy which existed before the new one's export
+began, and it counts as saved only if it is then the newest. So the newest copy has everything that
+any process was told is saved.
 """
 
 import asyncio
@@ -36,22 +38,25 @@ class KeptStartCopies:
         self._export = export
         self._saving = asyncio.Lock()
         self._sequence = 0
-        self._saved = b""
+        self._saved = b""  # The digest of the last saved copy.
 
     async def save(self) -> None:
         """Returns once the bucket has the kept starts as they are now in the database.
 
-        If they are unchanged, it asks only the database.
+        If they are unchanged since this object's last save, it makes no request to the store.
+        Without a metadata service it does nothing.
 
         Raises:
-            AquiferError: That is not certain.
+            AquiferError: The bucket may lack the current kept starts.
         """
         async with self._saving:
             while self._export is not None:
-                cluster_id, members = "", []
+                cluster_id, gzipped_pages = "", []
                 async for cluster_id, page in self._export():  # noqa: B007
-                    members.append(await asyncio.to_thread(gzip.compress, page + b"\n", 1, mtime=0))
-                data = b"".join(members)
+                    gzipped_pages.append(
+                        await asyncio.to_thread(gzip.compress, page + b"\n", 1, mtime=0)
+                    )
+                data = b"".join(gzipped_pages)
                 if (
                     not data
                     or (digest := hashlib.sha256(cluster_id.encode() + data).digest())
@@ -61,6 +66,7 @@ class KeptStartCopies:
                 if await self._copies.put(cluster_id, self._sequence + 1, data):
                     self._sequence, self._saved = self._sequence + 1, digest
                     return
+                # The number was taken, or a newer copy exists. Export again under a higher number.
                 self._sequence = max(each.sequence for each in await self._copies.stored())
 
     async def pages(self) -> AsyncIterator[tuple[str, bytes]]:

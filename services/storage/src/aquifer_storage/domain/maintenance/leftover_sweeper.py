@@ -1,14 +1,18 @@
-"""Deletes the objects of failed copies: those left by a crash, and those the store wrote after
-their deletion.
+"""Deletes leftovers: objects of failed copies that a crash left, or that the store wrote late.
 
-An object is ours if it has our stamp, or our mark beside it; its key proves nothing. It is unwanted
-if it has no manifest, is not in the trash, and is older than any copy may take. Unproven objects
-are logged and left alone. A compacted partition cannot wait that long, so there metadata takes the
-place of age: a copy is recorded before its first upload.
+Two terms are used here. The *stamp* is user metadata that Aquifer puts on the objects that it
+writes. A *marker* is a small object at a segment's manifest key that says that the copy was
+abandoned. An object at that key with more than `LARGEST_MARK_BYTES` is a real manifest.
+
+An object is ours if it has our stamp, or our marker beside it; its key proves nothing. Objects that
+are not proven to be ours are logged and left alone. An object is unwanted if its segment has no
+manifest, is not in the trash, and is older than any copy may take. A compacted partition cannot
+wait that long, so there metadata takes the place of age: a copy is recorded before its first
+upload.
 
 Deletion takes two sweeps, so it needs neither a lock nor a current listing. The first creates a
-mark under the manifest's key, which fails if a manifest exists and makes any late copy fail, then
-deletes the other objects. The second deletes the mark once that is old too.
+marker, which fails if a manifest exists and makes any late copy fail, and then deletes the other
+objects. The second deletes the marker once that is old too.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -39,7 +43,7 @@ logger = structlog.get_logger(__name__)
 
 _LOGGED_EXAMPLES: Final = 10
 _REMEMBERED_ENDS: Final = 10_000
-_ENDED: Final = (None, RemoteLogSegmentState.DELETE_SEGMENT_FINISHED)
+_UNKNOWN_OR_DELETED: Final = (None, RemoteLogSegmentState.DELETE_SEGMENT_FINISHED)
 
 
 @dataclass(slots=True)
@@ -87,27 +91,32 @@ class LeftoverSweeper:
         self._keys = keys
         self._manifests = ManifestStore(objects, keys, cache_bytes=1)
         self._older_than_s = older_than_s
-        # Data that must stay is met again in every sweep.
+        # Each log's last batch, by key and size. Data that must stay is met again in every sweep.
         self._ends: LRUCache[tuple[str, int], LastBatch | None] = LRUCache(_REMEMBERED_ENDS)
 
     async def sweep(self) -> int:
-        """Sweep once; returns how many listed objects were deleted. Idempotent.
+        """Deletes the old leftovers in the whole store, and returns the number of objects deleted.
+
+        It is idempotent. Only objects that the listing showed are counted.
 
         Raises:
-            RemoteStorageUnavailableError: the store does not respond; the next sweep starts over. A failed
-                deletion is raised after the others were tried.
+            RemoteStorageUnavailableError: The store does not respond; the next sweep starts over. A
+                failed deletion is raised after the other deletions were tried.
         """
         now_ms = await self._store_clock.store_time_ms()
         if now_ms is None:
             logger.warning("leftovers_not_swept", reason="the store does not report its time")
             return 0
-        newest_ms = now_ms - int(self._older_than_s * 1000)
+        cutoff_ms = now_ms - int(self._older_than_s * 1000)
         swept = unproven = 0
         examples: list[str] = []
         failure: AquiferError | None = None
         trash = TrashCursor(TrashEntries(self._objects, self._keys))
         async for group in self._groups(self._keys.prefix):
-            if group.newest_ms >= newest_ms or (group.manifest_bytes or 0) > LARGEST_MARK_BYTES:
+            is_recent_or_has_manifest = (
+                group.newest_ms >= cutoff_ms or (group.manifest_bytes or 0) > LARGEST_MARK_BYTES
+            )
+            if is_recent_or_has_manifest:
                 continue
             if await trash.has(group.keys):
                 continue
@@ -128,11 +137,15 @@ class LeftoverSweeper:
     async def sweep_partition(
         self, partition: TopicIdPartition, repair_pins: Callable[[], Awaitable[None]]
     ) -> None:
-        """Deletes a partition's leftover data of any age, if no copy of it is running and other
-        segments have its offsets.
+        """Deletes a partition's leftover data, whatever its age.
 
-        The markers stay for `sweep`, because they fail late writes. A failed deletion is raised
-        after the others were tried.
+        A segment's data is deleted if it is ours and not in the trash, metadata does not know the
+        segment or has finished deleting it, and other segments have its offsets. A marker is
+        written first. It stays for `sweep` to delete, because it makes late writes fail. A failed
+        deletion is raised after the other deletions were tried.
+
+        Args:
+            repair_pins: Makes sure that the trash protects the data which restored segments use.
         """
         if self._metadata is None:
             return
@@ -141,15 +154,21 @@ class LeftoverSweeper:
         trash = TrashCursor(TrashEntries(self._objects, self._keys), folder)
         async for group in self._groups(self._keys.prefix + folder):
             keys = group.keys
-            if not group.log_bytes or (group.manifest_bytes or 0) > LARGEST_MARK_BYTES:
+            lacks_data_or_has_manifest = (
+                not group.log_bytes or (group.manifest_bytes or 0) > LARGEST_MARK_BYTES
+            )
+            if lacks_data_or_has_manifest:
                 continue
             await repair_pins()
             if (
                 not await trash.has(keys)
-                and await self._metadata.state_of(self._keys.segment_id_of(keys)) in _ENDED
+                and await self._metadata.state_of(self._keys.segment_id_of(keys))
+                in _UNKNOWN_OR_DELETED
                 and await self._is_ours(group)
                 and not await self._is_needed(group)
-                and await self._is_only_marker(group, self._manifests.abandon(keys, SWEEP_REASON))
+                and await self._manifest_check_passes(
+                    group, self._manifests.abandon(keys, SWEEP_REASON)
+                )
             ):
                 try:
                     await self._objects.delete((keys.log, keys.indexes))
@@ -161,9 +180,10 @@ class LeftoverSweeper:
             raise failure
 
     async def _is_ours(self, group: _Group) -> bool:
+        """Returns whether all data objects have our stamp, or else our marker is beside them."""
         for key in group.listed_keys:
             if key != group.keys.manifest and not await self._objects.is_stamped(key):
-                return group.manifest_bytes is not None and await self._is_only_marker(
+                return group.manifest_bytes is not None and await self._manifest_check_passes(
                     group, has_our_manifest(self._objects, group.keys)
                 )
         return True
@@ -185,15 +205,23 @@ class LeftoverSweeper:
             yield group
 
     async def _sweep(self, group: _Group) -> int:
+        """Deletes one old segment's leftovers, and returns how many listed objects it deleted.
+
+        If nothing is at the manifest's key, this is the first sweep: it writes a marker and deletes
+        the data, unless metadata may need that data. If a marker is there, it deletes the marker
+        too.
+        """
         keys = group.keys
         if group.manifest_bytes is None:
             if await self._is_needed(group):
                 logger.warning("manifest_missing", key=keys.manifest, kept=group.listed_keys)
                 return 0
-            if not await self._is_only_marker(group, self._manifests.abandon(keys, SWEEP_REASON)):
+            if not await self._manifest_check_passes(
+                group, self._manifests.abandon(keys, SWEEP_REASON)
+            ):
                 return 0
             await self._objects.delete((keys.log, keys.indexes))
-        elif await self._is_only_marker(group, self._manifests.is_abandoned(keys)):
+        elif await self._manifest_check_passes(group, self._manifests.is_abandoned(keys)):
             await self._objects.delete((keys.log, keys.indexes, keys.manifest))
         else:
             return 0
@@ -201,27 +229,33 @@ class LeftoverSweeper:
         return len(group.listed_keys)
 
     async def _is_needed(self, group: _Group) -> bool:
-        """Whether metadata may still need data that has no manifest.
+        """Returns whether metadata may still need a segment's data, although it has no manifest.
 
-        A replica of the bucket can get the data long before the manifest.
+        The data is needed if metadata has the segment as finished, or does not know the segment and
+        may lack its records. A replica of the bucket can get the data long before the manifest.
         """
         if self._metadata is None:
             return False
         keys, segment_id = group.keys, self._keys.segment_id_of(group.keys)
         if (state := await self._metadata.state_of(segment_id)) is not None:
             return state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
-        if (log := (keys.log, group.log_bytes)) not in self._ends:
+        if (key_and_size := (keys.log, group.log_bytes)) not in self._ends:
             try:
-                self._ends[log] = await find_last_batch(self._objects, *log)
+                self._ends[key_and_size] = await find_last_batch(self._objects, *key_and_size)
             except RemoteResourceNotFoundError:
                 return True  # deleted since it was listed: leave the rest to the next sweep
         start_offset = self._keys.start_offset_of(keys)
-        return await self._metadata.may_be_only_copy(segment_id, start_offset, self._ends[log])
+        return await self._metadata.may_be_only_copy(
+            segment_id, start_offset, self._ends[key_and_size]
+        )
 
-    async def _is_only_marker(self, group: _Group, is_abandoned: Awaitable[bool]) -> bool:
-        """Whether the manifest is only the marker of a failed copy or a sweep."""
+    async def _manifest_check_passes(self, group: _Group, check: Awaitable[bool]) -> bool:
+        """Awaits a check of the object at the manifest's key, and returns the check's result.
+
+        Returns False if that object has been deleted meanwhile, or cannot be understood.
+        """
         try:
-            return await is_abandoned
+            return await check
         except RemoteResourceNotFoundError:
             return False  # deleted since it was listed: leave it to the next sweep
         except (CorruptSegmentError, PreconditionError) as error:

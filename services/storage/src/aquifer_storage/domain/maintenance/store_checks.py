@@ -1,4 +1,9 @@
-"""The individual object store compatibility checks."""
+"""The individual object store compatibility checks.
+
+Each check returns a sentence that says what it found, or raises `CheckFailedError`. `_expect`
+raises that error with the given message if its condition is false. `context.key(name)` is a key in
+the check's own folder, which is cleaned up afterwards.
+"""
 
 import asyncio
 import hashlib
@@ -42,7 +47,7 @@ async def _keys_below(context: CheckContext, prefix: str) -> list[str]:
 
 
 async def _consistency(context: CheckContext) -> str:
-    """Read after write, after overwrite and after delete, and in listings."""
+    """Checks that writes, overwrites and deletions show at once in reads and in listings."""
     objects = context.objects
     for number in range(5):
         key = context.key(f"o{number}")
@@ -62,6 +67,7 @@ async def _consistency(context: CheckContext) -> str:
 
 
 async def _ranged_reads(context: CheckContext) -> str:
+    """Checks single and adjacent byte ranges, including ranges that pass the object's end."""
     key, data = context.key("o"), os.urandom(_MIB)
     await context.objects.put(key, data)
     for start, length in ((0, 1), (5, 1000), (_MIB - 1, 1), (123_456, 345_678)):
@@ -103,31 +109,38 @@ async def _checksums(context: CheckContext) -> str:
 
 
 async def _lifecycle(context: CheckContext) -> str:
-    """Looks for rules with which the store would lose objects by itself."""
+    """Checks that no lifecycle rule of the bucket expires or archives Aquifer's objects.
+
+    A rule applies if its prefix covers Aquifer's whole key prefix, or lies within that prefix and
+    may be the start of one of Aquifer's keys.
+    """
     await context.objects.put(key := context.key("o"), b"1")
     if (rules := await context.tested.lifecycle_rules(key)) is None:
         raise UnverifiedError(
             "the back end or its credentials cannot read the lifecycle rules;"
             " make sure that none expires or archives current objects"
         )
-    own = context.key_prefix
-    found = dict.fromkeys(
+    key_prefix = context.key_prefix
+    harmful_rules = dict.fromkeys(
         rule.description
         for rule in rules
-        if own.startswith(rule.prefix)
-        or (rule.prefix.startswith(own) and may_begin_key(rule.prefix.removeprefix(own)))
+        if key_prefix.startswith(rule.prefix)
+        or (
+            rule.prefix.startswith(key_prefix)
+            and may_begin_key(rule.prefix.removeprefix(key_prefix))
+        )
     )
     _expect(
-        not found,
-        f"{', and '.join(found)}, so records would be lost; remove the rule, or limit it to other prefixes",
+        not harmful_rules,
+        f"{', and '.join(harmful_rules)}, so records would be lost; remove the rule, or limit it to other prefixes",
     )
     return "no lifecycle rule expires or archives Aquifer's objects"
 
 
 async def _create(context: CheckContext) -> str:
-    """Checks the write that segments, WAL files and manifests use.
+    """Checks the create-if-absent write that segments, WAL files and manifests use.
 
-    `_conditional_put` checks whether it is exclusive.
+    This check has one writer. `_conditional_put` checks that only one of several succeeds.
     """
     key = context.key("o")
     written = await context.objects.create(key, b"new", sha256=hashlib.sha256(b"new").hexdigest())
@@ -154,7 +167,7 @@ async def _replace(context: CheckContext) -> str:
 
 
 async def _large_bodies(context: CheckContext) -> str:
-    """Proxies in front of a store often limit the size of a request."""
+    """Checks the largest request that a copy sends, because proxies often limit request sizes."""
     key, size_bytes = context.key("o"), context.largest_body_bytes
     await context.objects.create(key, bytes(size_bytes))
     found_bytes = await context.objects.size_bytes(key)
@@ -164,6 +177,7 @@ async def _large_bodies(context: CheckContext) -> str:
 
 
 async def _long_keys(context: CheckContext) -> str:
+    """Checks that a segment's key works for a topic with the longest legal name."""
     folder = context.key(_LONGEST_FOLDER)
     key = f"{folder}0/{0:020}-{'s' * 22}.manifest"
     await context.objects.put(key, b"long")
@@ -174,7 +188,10 @@ async def _long_keys(context: CheckContext) -> str:
 
 
 async def _damaged_bodies(context: CheckContext) -> str:
-    """Whether the store verifies upload checksums; brokers delete a segment once it is stored."""
+    """Checks that the store refuses an upload whose checksum is wrong.
+
+    That matters because brokers delete their local segment once it is stored.
+    """
     await context.objects.put(context.key("o"), b"sound")
     _expect(
         await context.tested.refuses_damage(context.key("damaged")),
@@ -184,7 +201,10 @@ async def _damaged_bodies(context: CheckContext) -> str:
 
 
 async def _missing_objects(context: CheckContext) -> str:
-    """A missing object must be reported as such; a 403 is indistinguishable from missing permissions."""
+    """Checks that a missing object is reported as not found.
+
+    A 403 in its place could not be told from missing permissions.
+    """
     key = context.key("nothing")
     _expect(
         await context.objects.size_bytes(key) is None, "an object that was never written exists"
@@ -197,6 +217,7 @@ async def _missing_objects(context: CheckContext) -> str:
 
 
 async def _multipart(context: CheckContext) -> str:
+    """Checks that parts uploaded concurrently, last first, appear at once as one correct object."""
     key = context.key("o")
     parts = [os.urandom(_PART_BYTES), os.urandom(_PART_BYTES), os.urandom(1)]
     upload = await context.objects.start_upload(key, _PART_BYTES)
@@ -208,7 +229,7 @@ async def _multipart(context: CheckContext) -> str:
             await context.objects.size_bytes(key) is None,
             "parts are visible before the upload completes",
         )
-        # After a lost response, the completion finds its own object.
+        # If a response was lost, the retried completion finds its own object and returns False.
         is_made = await upload.complete() or await context.objects.size_bytes(key) is not None
         _expect(is_made, "a new upload is refused as existing")
     except BaseException:
@@ -233,6 +254,7 @@ async def _multipart_abort(context: CheckContext) -> str:
 
 
 async def _upload_listing(context: CheckContext) -> str:
+    """Checks that unfinished multipart uploads can be listed, which `abort_uploads` needs."""
     key = context.key("o")
     upload = await context.objects.start_upload(key, _PART_BYTES)
     try:
@@ -244,6 +266,11 @@ async def _upload_listing(context: CheckContext) -> str:
 
 
 async def _unclaimed_uploads(context: CheckContext) -> str:
+    """Checks that every unfinished upload of a segment's log has a claim.
+
+    A claim is an object that proves that Aquifer started the upload. Only claimed uploads are
+    swept.
+    """
     keys, claims = ObjectKeys(context.key_prefix), UploadClaims(context.objects, context.key_prefix)
     async for key in context.tested.upload_keys(keys.prefix):
         _expect(
@@ -254,6 +281,7 @@ async def _unclaimed_uploads(context: CheckContext) -> str:
 
 
 async def _stamps(context: CheckContext) -> str:
+    """Checks that each kind of write keeps the stamp: metadata that marks an object as Aquifer's."""
     await context.objects.put(context.key("put"), b"stamped")
     await context.objects.create(context.key("create"), b"stamped")
     upload = await context.objects.start_upload(context.key("multipart"), _PART_BYTES)
@@ -295,6 +323,7 @@ async def _conditional_put(context: CheckContext) -> str:
 
 
 async def _conditional_upload(context: CheckContext) -> str:
+    """Checks that a multipart upload does not replace an object that was written meanwhile."""
     key = context.key("o")
     upload = await context.objects.start_upload(key, _PART_BYTES)
     try:
@@ -316,24 +345,36 @@ async def _conditional_replace(context: CheckContext) -> str:
 
 
 async def _listing(context: CheckContext) -> str:
+    """Checks a listing's completeness, order, sizes, prefix filter and paging."""
     keys = sorted(context.key(f"{number % 3}/{number:02}.log") for number in range(_LISTED))
     for number, key in enumerate(keys):
         await context.objects.put(key, bytes(number))
-    listed = [(at.key, at.size_bytes) async for at in context.objects.list_objects(context.folder)]
+    listed = [
+        (info.key, info.size_bytes) async for info in context.objects.list_objects(context.folder)
+    ]
     _expect([key for key, _ in listed] == keys, "keys are missing or out of order")
     _expect([size for _, size in listed] == list(range(_LISTED)), "sizes in the listing are wrong")
-    below = await _keys_below(context, context.key("1/"))
-    _expect(below == [key for key in keys if "/1/" in key], "a prefix does not narrow the listing")
-    named = await _keys_below(context, context.key("1/0"))
-    _expect(named == below[:-1], "a prefix that ends within a name does not narrow the listing")
+    in_subfolder = await _keys_below(context, context.key("1/"))
+    _expect(
+        in_subfolder == [key for key in keys if "/1/" in key],
+        "a prefix does not narrow the listing",
+    )
+    # This prefix matches all of that subfolder's keys but the last, "1/10.log".
+    with_name_prefix = await _keys_below(context, context.key("1/0"))
+    _expect(
+        with_name_prefix == in_subfolder[:-1],
+        "a prefix that ends within a name does not narrow the listing",
+    )
     if isinstance(context.tested, PagedStore):
-        paged = [at.key async for at in context.tested.list_in_pages(context.folder, _PAGE_OBJECTS)]
+        paged = [
+            info.key async for info in context.tested.list_in_pages(context.folder, _PAGE_OBJECTS)
+        ]
         _expect(paged == keys, "a listing of several pages skips or repeats keys")
     return "listings are complete, sorted by key and include sizes"
 
 
 async def _object_ages(context: CheckContext) -> str:
-    """Sweeps compare listed times with the store's clock."""
+    """Checks that a new object's listed time matches the store's clock, as sweeps assume."""
     await context.objects.put(context.key("o"), b"new")
     times_ms = [info.modified_ms async for info in context.objects.list_objects(context.folder)]
     _expect(bool(times_ms), "a written object is not listed")
@@ -351,12 +392,14 @@ async def _deletion(context: CheckContext) -> str:
     await context.objects.delete([keys[0], context.key("never")])
     left = await _keys_below(context, context.folder)
     _expect(left == [keys[2]], f"{len(left)} objects are left instead of 1")
-    # Every deletion of a segment ends with this request. A store may lack it, but must not deny it.
+    # Every deletion of a segment ends by aborting its uploads. A store need not implement that
+    # request, but must not forbid it.
     await context.objects.abort_uploads(keys[0])
     return "deleting single objects works and is idempotent"
 
 
 async def _clock(context: CheckContext) -> str:
+    """Checks the skew between the store's clock and ours, taken at the middle of the request."""
     before_ms = context.clock.now_ms()
     store_ms = await context.tested.store_time_ms()
     after_ms = context.clock.now_ms()

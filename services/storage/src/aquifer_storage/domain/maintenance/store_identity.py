@@ -1,10 +1,14 @@
-"""Verifies that the configured store is the one metadata describes.
+"""Verifies that the configured store is the one that the metadata service describes.
 
 In the wrong store every deletion "succeeds" while the real objects stay, and copies split a log
-over two places. So a marker object holds an id, which metadata records. The id travels with a copy
-of the bucket. Metadata chooses it, so replicas that start together write the same marker even to a
-store without conditional writes. The contents are sampled at every start, since a copy may be
-incomplete.
+over two places. So a *marker* object holds a store id. Metadata records that id and the store's
+location as its *binding*. Metadata also chooses the id, so instances that start together write the
+same marker even to a store without conditional writes.
+
+The id travels with a copy of the bucket, and a copy may be incomplete. So every start looks for a
+sample of the newest objects. A *place* is a digest of the store's address and of the marker's write
+time, which tells a copy from the original. The store has a record of the places where it was
+accepted, and of the sampled objects that it lacked then.
 """
 
 import asyncio
@@ -73,18 +77,19 @@ class StoreIdentity:
         return self.mismatch or (self.owner.fenced if self.owner else None)
 
     async def require(self) -> None:
-        """Return if the store may be changed. Makes no request while there is a recent result.
+        """Raises unless the store may be changed. It makes no request while there is a recent result.
 
         Raises:
-            PreconditionError: it is the wrong store, or another database owns the cluster (STORE_MISMATCH).
-            UnavailableError: there is no result yet, and metadata or the store is unavailable.
+            PreconditionError: It is the wrong store, or another database owns the cluster
+                (STORE_MISMATCH).
+            UnavailableError: There is no result yet, and metadata or the store is unavailable.
         """
         await self.require_store()
         if self.owner is not None:
             await self.owner.require()
 
     async def require_store(self) -> None:
-        """Like `require`, regardless of which database owns the cluster."""
+        """Raises unless this is the right store, whichever database owns the cluster."""
         if not self._has_result:
             await self.refresh()
         await self.probe()
@@ -95,7 +100,10 @@ class StoreIdentity:
             raise PreconditionError(self.mismatch, reason=ErrorReason.STORE_MISMATCH)
 
     async def refresh(self) -> None:
-        """Compare again, and bind the store if metadata has none."""
+        """Compares the store with metadata again, and updates `mismatch`.
+
+        If metadata has no binding yet, this store is recorded as the bound one.
+        """
         async with self._lock:
             mismatch = await self._compare()
             if mismatch and not self.mismatch and self._has_result:
@@ -103,6 +111,12 @@ class StoreIdentity:
             self.mismatch, self._has_result = mismatch, True
 
     async def _compare(self) -> str | None:
+        """Returns the cause and remedy if this is the wrong store, and None if it is the right one.
+
+        A store that is accepted gets a marker if it has none. At the first comparison, after a
+        mismatch, or while metadata has no store id, the store is also sampled and the binding is
+        updated.
+        """
         bound = await self._metadata.binding()
         if not self._has_result:
             await self._objects.check()
@@ -116,7 +130,8 @@ class StoreIdentity:
             return self._explain(cause)
         if store_id is None and self._read_only:
             return None
-        # Only a starting process records a move: one still running on the old copy must not undo it.
+        # Only a starting process records that the store has moved. A process that still runs on
+        # the old copy must not undo that.
         is_starting = (
             bound is None or not bound.store_id or not self._has_result or bool(self.mismatch)
         )
@@ -131,6 +146,16 @@ class StoreIdentity:
         return None
 
     async def _refusal(self, bound: StoreBinding | None, store_id: str | None) -> str | None:
+        """Returns why this store cannot be the one that metadata describes, or None if it can.
+
+        Without a binding, the store must not lack all the newest segments. A binding without a
+        store id comes from `aquifer store adopt`, and its location must match. Otherwise the ids
+        must match.
+
+        Args:
+            bound: Metadata's binding, if there is one.
+            store_id: The id in this store's marker; None if the marker is missing.
+        """
         if bound is None:
             sample = await self._sampler.segments()
             if sample.missing and not sample.found:
@@ -144,37 +169,51 @@ class StoreIdentity:
         return None
 
     async def _incompleteness(self, bound: StoreBinding | None) -> str | None:
-        """Samples the contents, and records the place if they pass.
+        """Looks for the newest objects, and returns why the store is incomplete, or None.
 
-        A store that has moved must have the whole sample. One that has not is refused only if it has
-        nothing of it, because a lost object must not keep the service from starting.
+        A store that has moved must have the whole sample, apart from objects that it was already
+        known to lack. A store that has not moved is refused only if it has nothing of the sample,
+        because a lost object must not keep the service from starting. If the sample passes, the
+        current place is recorded as accepted.
         """
-        recorded, here = await self._places.read(), await self._places.here(self._marker)
-        expected = bound.location if bound and bound.store_id else None
-        has_moved = expected is not None and (
-            expected != self._location or here not in (recorded.accepted or (here,))
+        recorded, current_place = await self._places.read(), await self._places.here(self._marker)
+        bound_location = bound.location if bound and bound.store_id else None
+        # If no place is recorded yet, only a different location counts as a move.
+        has_moved = bound_location is not None and (
+            bound_location != self._location
+            or current_place not in (recorded.accepted or (current_place,))
         )
         try:
-            segments, files = await self._sampler.segments(), await self._sampler.wal_files()
+            segments, wal_files = await self._sampler.segments(), await self._sampler.wal_files()
         except AquiferError as error:
-            if has_moved or here not in recorded.accepted:
+            if has_moved or current_place not in recorded.accepted:
                 raise
             logger.warning("store_not_sampled", error=error.message)
             return None
-        missing = (*segments.missing, *files.missing)
-        lost = [key for key in missing if key not in recorded.lacking]
-        if lost and has_moved:
-            return f"it is an incomplete copy of {expected} that lacks {lost[0]}"
-        if expected and len(lost) > 1 and not segments.found and not files.found:
+        missing = (*segments.missing, *wal_files.missing)
+        newly_missing = [key for key in missing if key not in recorded.lacking]
+        if newly_missing and has_moved:
+            return f"it is an incomplete copy of {bound_location} that lacks {newly_missing[0]}"
+        looks_empty = (
+            bound_location and len(newly_missing) > 1 and not segments.found and not wal_files.found
+        )
+        if looks_empty:
+            # A store that has later segments is not empty; the database may be an old backup.
             for key in segments.missing:
-                if key in lost and not await self._sampler.has_reached(key):
+                if key in newly_missing and not await self._sampler.has_reached(key):
                     return (
-                        f"it is an incomplete copy of {expected}, or was emptied: it has none of "
+                        f"it is an incomplete copy of {bound_location}, or was emptied: it has none of "
                         f"the newest objects, such as {key}"
                     )
-        if lost:
-            logger.warning("store_lacks_objects", objects=len(lost), example=lost[0])
-        accepted = recorded.accepted if here in recorded.accepted else (here, *recorded.accepted)
+        if newly_missing:
+            logger.warning(
+                "store_lacks_objects", objects=len(newly_missing), example=newly_missing[0]
+            )
+        accepted = (
+            recorded.accepted
+            if current_place in recorded.accepted
+            else (current_place, *recorded.accepted)
+        )
         places = Places(accepted=accepted[:MAX_PLACES], lacking=missing)
         if places != recorded and not self._read_only:
             await self._places.write(places)

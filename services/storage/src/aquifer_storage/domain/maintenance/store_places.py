@@ -1,8 +1,9 @@
 """Distinguishes a store from a copy of it that has the same name.
 
-A bucket's name is unique only at one endpoint or in one account, and the marker's id travels with a
-copy. So the store records where it was found complete. A copy takes that record along, but is
-reached at another address or has a newer marker.
+A bucket's name is unique only at one endpoint or in one account, and the store id in the marker
+object travels with a copy. So the store has a record of the *places* where it was found complete. A
+place is a digest of an address and of the marker's write time. A copy takes that record along, but
+is reached at another address or has a newer marker, and so is at another place.
 """
 
 import hashlib
@@ -49,7 +50,7 @@ class StorePlaces:
         return hashlib.sha256(f"{self._address} {times_ms}".encode()).hexdigest()[:32]
 
     async def read(self) -> Places:
-        """Returns the record. It is empty if the store has none yet, or if it is corrupt."""
+        """Returns the record of places, which is empty if its object is missing or corrupt."""
         try:
             document = json.loads(await self._objects.get(self._key))
             return Places(

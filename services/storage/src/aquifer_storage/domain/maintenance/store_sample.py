@@ -16,7 +16,12 @@ from aquifer_storage.domain.wal.keys import WalKeys
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """How many of the sampled segments and WAL files a store has, and a key that it lacks for each of the others."""
+    """The result of looking for segments or WAL files in a store.
+
+    Attributes:
+        found: How many of the sampled segments or files the store has.
+        missing: One absent key for each of the others that metadata still needs.
+    """
 
     found: int
     missing: Sequence[str]
@@ -31,9 +36,10 @@ class StoreSampler:
         self._metadata = metadata
 
     async def segments(self) -> Sample:
-        """The last segments of the most recently written partitions.
+        """Looks for the last segments of the most recently written partitions.
 
-        A copy in progress may have a manifest without its log.
+        Both the manifest and the log must exist, because a bucket that is still being copied may
+        have one without the other. A segment restored from the trash has its log under another key.
         """
         sampled = {
             segment.segment_id: self._keys.of(segment)
@@ -45,25 +51,33 @@ class StoreSampler:
         for keys in sampled.values():
             if keys.log in absent and keys.manifest not in absent and await self._is_restored(keys):
                 absent.remove(keys.log)
-        lacking = {
+        absent_key_by_segment = {
             segment_id: keys.manifest if keys.manifest in absent else keys.log
             for segment_id, keys in sampled.items()
             if absent & {keys.manifest, keys.log}
         }
         missing = [
-            key for segment_id, key in lacking.items() if await self._metadata.is_live(segment_id)
+            key
+            for segment_id, key in absent_key_by_segment.items()
+            if await self._metadata.is_live(segment_id)
         ]
-        return Sample(found=len(sampled) - len(lacking), missing=missing)
+        return Sample(found=len(sampled) - len(absent_key_by_segment), missing=missing)
 
     async def wal_files(self) -> Sample:
-        """The newest files that are still needed."""
+        """Looks for the newest WAL files that are still needed.
+
+        If any is absent, metadata is asked again, so that a file deleted meanwhile is not reported.
+        """
         sampled = await self._wal_keys()
         absent = await self._absent(sampled)
         missing = [key for key in await self._wal_keys() if key in absent] if absent else []
         return Sample(found=len(sampled) - len(absent), missing=missing)
 
     async def has_reached(self, segment_key: str) -> bool:
-        """Whether the store has a part of this segment, or a later one, as when the database is an old backup."""
+        """Returns whether the store has an object of this segment or of a later one in its partition.
+
+        The store has only later segments when the database is an old backup.
+        """
         folder, base = segment_key.rpartition("/")[0] + "/", segment_key.rpartition(".")[0]
         async for info in self._objects.list_objects(folder):
             if info.key >= base:
@@ -71,7 +85,10 @@ class StoreSampler:
         return False
 
     async def _is_restored(self, keys: SegmentKeys) -> bool:
-        """Whether the segment has come from the trash, and its log is in the place of its origin."""
+        """Returns whether a segment was restored from the trash and its log exists.
+
+        Such a segment uses the log object of the deleted segment, which has another key.
+        """
         with suppress(RemoteResourceNotFoundError, CorruptSegmentError):
             log = (
                 await ManifestStore(self._objects, self._keys, cache_bytes=1).read(keys)

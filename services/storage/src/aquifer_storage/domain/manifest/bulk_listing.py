@@ -13,8 +13,9 @@ _AHEAD: Final = 768
 
 
 class BulkListing:
-    """Lists manifests over connections that are opened for the purpose, so that consumers keep
-    theirs. One listing at a time gets them.
+    """Lists manifests over extra connections, so that a listing takes none from consumers.
+
+    Only one listing at a time gets extra connections. A concurrent one uses the shared client.
     """
 
     def __init__(
@@ -27,7 +28,12 @@ class BulkListing:
         self._is_busy = False
 
     async def list(self, prefix: str) -> AsyncGenerator[StoredManifest]:
-        """Yields what `ManifestStore.list` does, with the same errors."""
+        """Yields every manifest whose key begins with a prefix, in the order of keys.
+
+        Raises:
+            CorruptSegmentError: Some manifests are corrupt. It is raised after the others were
+                yielded.
+        """
         if self._is_busy:
             async with aclosing(self._manifests.list(prefix)) as listing:
                 async for stored in listing:

@@ -1,4 +1,12 @@
-"""Encodes and decodes manifests as checksummed JSON."""
+"""Encodes and decodes segment manifests as JSON whose last field is a checksum.
+
+The *bundle* is a segment's indexes, concatenated. It is either inside the manifest or an object of
+its own. The *envelope* holds an encrypted segment's wrapped data key. The *origin* of a segment
+that was restored from the trash is the deleted segment whose data objects it uses.
+
+A manifest's key may instead hold a small *mark*, which has no checksum. It says that the copy
+failed, or that a restored segment uses the data.
+"""
 
 import base64
 import hashlib
@@ -46,7 +54,10 @@ _END: Final = b"\n}"
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
-    """Encode a manifest; equal manifests give equal bytes."""
+    """Encodes a manifest with the lowest format version that can describe it.
+
+    Equal manifests give equal bytes.
+    """
     log = manifest.log
     bundle = manifest.bundle
     version = _WITHOUT_BUNDLE if bundle is None else _WITH_BUNDLE
@@ -97,18 +108,18 @@ def with_envelope(data: bytes, envelope: Envelope) -> bytes:
 
 
 def encode_abandoned(reason: str) -> bytes:
-    """Encode the marker that a failed copy writes at the manifest's key before cleaning up.
+    """Encodes the mark that a failed copy writes at the manifest's key before cleaning up.
 
-    It fails any other copy of the segment id, which could otherwise write its manifest between the
-    check and the deletion.
+    The mark fails any other copy of the segment id. Such a copy could otherwise write its manifest
+    after the clean-up has checked for one, and before it deletes the data.
     """
     return _dumped({"format_version": _WITHOUT_BUNDLE, _ABANDONED: reason})
 
 
 def encode_restored(target: str) -> bytes:
-    """Encode the mark beside data that a restored segment uses.
+    """Encodes the mark beside data that a restored segment uses.
 
-    `target` is that one's manifest key, without the store's prefix.
+    `target` is the restored segment's manifest key, without the store's prefix.
     """
     return _dumped({"format_version": _RESTORED, _RESTORED_AS: target})
 
@@ -129,6 +140,8 @@ def decode_manifest(data: bytes, key: str) -> Manifest | None:
         PreconditionError: a newer version wrote it.
     """
     fields = JsonFields.parse(data, f"manifest {key}")
+    # Marks and older manifests have no checksum, and end with a known field. Any other last field
+    # may be a checksum whose name is damaged.
     if fields.has(_CHECKSUM):
         if not _is_intact(data, fields.sha256(_CHECKSUM)):
             raise CorruptSegmentError(f"manifest {key} does not match its checksum")
@@ -278,7 +291,7 @@ def _decode_parts(fields: JsonFields) -> dict[BundlePart, PartLocation]:
 
 
 def _decode_bundle(fields: JsonFields, parts: Mapping[BundlePart, PartLocation]) -> bytes:
-    """Decode the index bundle that is in a manifest."""
+    """Returns the bundle that is inside a manifest, after checking that every part fits in it."""
     if not fields.has(_CHECKSUM):
         raise CorruptSegmentError(f"{fields.where} has no checksum")
     bundle = fields.base64(_BUNDLE)
@@ -302,6 +315,7 @@ def _encryption_document(envelope: Envelope | None) -> dict[str, str] | None:
 
 
 def _decode_encryption(fields: JsonFields) -> Envelope | None:
+    """Returns the envelope in a manifest's fields, or None if the segment is not encrypted."""
     if fields.is_null(_ENCRYPTION):
         return None
     envelope = fields.fields(_ENCRYPTION)

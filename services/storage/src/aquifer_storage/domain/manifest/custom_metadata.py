@@ -1,7 +1,8 @@
-"""Custom segment metadata: the chunk table or its location.
+"""Encodes a segment's chunk table, or the table's location, as Kafka's custom segment metadata.
 
-It saves a manifest request on a segment's first read, and for a small segment the chunk table
-request too.
+The chunk table, also called the remote log index, has each chunk's offsets, position and checksum.
+Having its location saves a manifest request on a segment's first read. For a small segment the
+whole table fits, which saves the request for the table too.
 """
 
 import struct
@@ -49,11 +50,15 @@ def decode_location(custom_metadata: bytes | None) -> RemoteLogIndexLocation | N
 
 
 def encode_chunks(metadata: RemoteLogSegmentMetadata, table: RemoteLogIndex) -> bytes | None:
-    """Encode a small table of unencrypted chunks; None for any other.
+    """Encodes a table of 1 to `MAX_CHUNKS` unencrypted chunks; returns None for any other table.
 
-    After version int8 and crc int32, the CRC-32C of the segment id and what follows: of each chunk
-    first and last offset from the segment's start int32, length in the log int32, stored length
-    int32, CRC-32C of the stored bytes int32, flags int8.
+    The header is a version (int8) and the CRC-32C (int32) of the segment id and the entries. Each
+    chunk's entry has:
+
+    - its first and last offset, relative to the segment's start (int32 each);
+    - its length in the log, and its stored length (int32 each);
+    - the CRC-32C of its stored bytes (int32);
+    - flags (int8).
     """
     entries = table.entries
     if not 0 < len(entries) <= MAX_CHUNKS or any(entry.data_id.is_encrypted for entry in entries):
@@ -74,10 +79,11 @@ def encode_chunks(metadata: RemoteLogSegmentMetadata, table: RemoteLogIndex) -> 
 
 
 def decode_chunks(metadata: RemoteLogSegmentMetadata) -> RemoteLogIndex | None:
-    """Decode an inline chunk table; None if it must be found through the manifest.
+    """Decodes the chunk table in a segment's custom metadata.
 
-    Timestamps are omitted. The checksum covers the segment id, so foreign or corrupt data is never
-    mistaken for this segment's table.
+    Returns None if there is no valid table, which must then be found through the manifest. The
+    entries have no timestamps. The checksum covers the segment id, so foreign or corrupt data is
+    never mistaken for this segment's table.
     """
     custom = metadata.custom_metadata
     if custom is None or len(custom) <= _CHUNKS_HEAD.size:
@@ -96,6 +102,7 @@ def decode_chunks(metadata: RemoteLogSegmentMetadata) -> RemoteLogIndex | None:
 
 
 def _entries(metadata: RemoteLogSegmentMetadata, chunks: bytes) -> Iterator[RemoteLogIndexEntry]:
+    """Yields the table entries packed in `chunks`, whose positions follow from the stored lengths."""
     position = 0
     for first, last, length, stored_length, crc, flags in _CHUNK.iter_unpack(chunks):
         if stored_length < 0 or flags & ~_COMPRESSED:

@@ -83,8 +83,10 @@ def build_bundle(
     chunks: RemoteLogIndex,
     transform: SegmentTransform,
 ) -> IndexBundle:
-    """Build the bundle of a copy, each part encrypted separately. A transaction index without
-    entries is left out, as if it were absent.
+    """Concatenates a segment's indexes and its chunk table, `chunks`, into a bundle.
+
+    If the segment is encrypted, each part is encrypted ("sealed") separately. A transaction index
+    without entries is left out, as if it were absent.
     """
     contents: dict[BundlePart, bytes | None] = {
         BundlePart.OFFSET_INDEX: data.offset_index,
@@ -113,10 +115,10 @@ def build_bundle(
 def opened_part(
     transform: SegmentTransform, part: BundlePart, location: PartLocation, stored: bytes
 ) -> bytes:
-    """Return the original bytes of a part, checked against the manifest.
+    """Returns a bundle part's original bytes, decrypted if necessary and checked by SHA-256.
 
     Raises:
-        CorruptSegmentError: they are corrupt.
+        CorruptSegmentError: The part is corrupt.
     """
     data = transform.open_part(part, stored)
     if hashlib.sha256(data).hexdigest() == location.sha256:

@@ -1,4 +1,8 @@
-"""Segment manifest: the stored objects and how to read them."""
+"""Segment manifest: the stored objects and how to read them.
+
+The *index bundle* is a segment's indexes, concatenated. One of its parts is the *remote log index*,
+the table of the log's chunks.
+"""
 
 import struct
 from collections.abc import Mapping
@@ -104,7 +108,12 @@ class Manifest:
 
     @property
     def custom_metadata(self) -> bytes | None:
-        """The remote log index or its location; None if the manifest must be read anyway."""
+        """The value for Kafka's custom segment metadata, which spares readers the manifest.
+
+        It is the remote log index itself if the bundle is inline, and otherwise the location of
+        that index. It is None if readers need the manifest anyway, as for an encrypted or restored
+        segment.
+        """
         index = self.parts.get(BundlePart.REMOTE_LOG_INDEX)
         if index is None or not index.size_bytes or self.encryption is not None or self.origin:
             return None
@@ -115,10 +124,11 @@ class Manifest:
     def _chunks(self, table: bytes) -> bytes | None:
         try:
             return encode_chunks(self.metadata, RemoteLogIndex.parse(table))
-        except CorruptDataError, struct.error:  # no copy writes this; readers get an error
+        except CorruptDataError, struct.error:  # Readers of the table report the damage.
             return None
 
     def stored_segment(self, keys: SegmentKeys, manifest_bytes: int) -> StoredSegment:
+        """Returns the segment's description for callers, given the size of the manifest's object."""
         sha256 = {str(part): location.sha256 for part, location in self.parts.items()}
         indexes = (keys.indexes,) if self.bundle is None else ()
         return StoredSegment(

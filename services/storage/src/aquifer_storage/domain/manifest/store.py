@@ -1,4 +1,8 @@
-"""Reads and writes manifests."""
+"""Reads and writes segment manifests.
+
+A manifest's key may instead hold a *marker*, which says that the segment's copy failed or that a
+restored segment uses the data. `decode_manifest` returns None for a marker.
+"""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing, suppress
@@ -41,9 +45,11 @@ _Listed = tuple[str, Mapping[str, int]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredManifest:
-    """A manifest and how large its object is.
+    """A manifest with its segment's object keys and the size of the manifest's object.
 
-    The data keys of a restored segment are its origin's. Only a listing sets `missing_keys`.
+    For a segment restored from the trash, the log's and the indexes' keys are those of the deleted
+    segment whose data it uses. `missing_keys` names data objects that are absent or have the wrong
+    size, and only a listing sets it.
     """
 
     manifest: Manifest
@@ -118,10 +124,10 @@ class ManifestStore:
         return data, self._stored(manifest, keys, data)
 
     async def find(self, metadata: RemoteLogSegmentMetadata) -> StoredManifest | None:
-        """Return the manifest of a segment that was copied before; none when it was not.
+        """Returns a segment's manifest, bypassing the cache, or None if it has not been copied.
 
         Raises:
-            ConcurrentUpdateError: a copy of this segment id failed.
+            ConcurrentUpdateError: A copy of this segment id failed.
         """
         keys = self._keys.of(metadata)
         try:
@@ -136,10 +142,11 @@ class ManifestStore:
         return self._stored(manifest, keys, data)
 
     async def create(self, manifest: Manifest) -> StoredManifest:
-        """Write a manifest unless one exists, and return the stored one.
+        """Writes a manifest unless one exists, and returns the one that is then in the store.
 
         Raises:
-            ConcurrentUpdateError: a copy of this segment id failed.
+            ConcurrentUpdateError: A copy of this segment id failed, or the segment is being
+                deleted.
         """
         keys = self._keys.of(manifest.metadata)
         data = encode_manifest(manifest)
@@ -194,11 +201,11 @@ class ManifestStore:
         self._cache.forget(self._keys.of(metadata).manifest)
 
     async def require_data(self, stored: StoredManifest) -> None:
-        """Return if the data objects exist with the manifest's sizes.
+        """Raises unless the segment's data objects exist with the sizes that the manifest gives.
 
         Raises:
-            RemoteResourceNotFoundError: one is missing.
-            CorruptSegmentError: one has another size.
+            RemoteResourceNotFoundError: An object is missing.
+            CorruptSegmentError: An object has another size.
         """
         segment_id = stored.manifest.metadata.segment_id
         for key, size_bytes in stored.manifest.data_sizes(stored.keys).items():
@@ -218,12 +225,14 @@ class ManifestStore:
     async def list(
         self, prefix: str, reader: Self | None = None, at_once: int = _READS_AT_ONCE
     ) -> AsyncGenerator[StoredManifest]:
-        """Yield every manifest whose key begins with a prefix, in the order of keys.
+        """Yields every manifest whose key begins with a prefix, in the order of keys.
 
-        `reader` reads them in place of this store.
+        This instance lists the keys. If `reader` is given, that instance reads the manifests,
+        `at_once` at a time.
 
         Raises:
-            CorruptSegmentError: some manifests are corrupt; raised after yielding the others.
+            CorruptSegmentError: Some manifests are corrupt. It is raised after the others were
+                yielded.
         """
         damaged: list[CorruptSegmentError] = []
         reads = in_order(self._listed(prefix), (reader or self)._read_listed, at_once)
@@ -239,16 +248,18 @@ class ManifestStore:
             )
 
     async def restored(self) -> AsyncGenerator[StoredManifest]:
-        """Yields the manifests of restored segments.
+        """Yields the manifests of segments that were restored from the trash.
 
-        It lists the whole store, but reads only manifests that have no data beside them.
+        Such a segment uses the data objects of its *origin*, the deleted segment. So this lists the
+        whole store, but reads only manifests that have no log beside them.
         """
-        lone = (
+        without_log = (
             (key, sizes)
             async for key, sizes in self._listed("")
-            if keys_of_manifest(key).log not in sizes  # They can include another segment's objects.
+            # `sizes` can include another segment's objects, so it need not be empty.
+            if keys_of_manifest(key).log not in sizes
         )
-        async with aclosing(in_order(lone, self._read_listed, _READS_AT_ONCE)) as reads:
+        async with aclosing(in_order(without_log, self._read_listed, _READS_AT_ONCE)) as reads:
             async for result in reads:
                 if isinstance(result, StoredManifest) and result.manifest.origin is not None:
                     yield result
@@ -259,7 +270,7 @@ class ManifestStore:
         for key in [key async for key, _ in self._listed(start)]:
             with suppress(RemoteResourceNotFoundError):  # the marker of a failed copy
                 stored = await self._cache.get(key, partial(self.read, keys_of_manifest(key)))
-                if self._is_in_place(stored):
+                if self._is_at_expected_key(stored):
                     return stored.manifest
         return None
 
@@ -268,14 +279,18 @@ class ManifestStore:
             keys = replace(self._keys.of(manifest.data_metadata), manifest=keys.manifest)
         return StoredManifest(manifest=manifest, keys=keys, size_bytes=len(data))
 
-    def _is_in_place(self, stored: StoredManifest) -> bool:
+    def _is_at_expected_key(self, stored: StoredManifest) -> bool:
         return self._keys.of(stored.manifest.metadata).manifest == stored.keys.manifest
 
     async def _listed(self, prefix: str) -> AsyncIterator[_Listed]:
-        """Yield each manifest's key with the sizes of its data objects, which sort right before it."""
+        """Yields each manifest's key, with the sizes of the objects listed since the previous one.
+
+        A segment's data objects sort right before its manifest, so their sizes are among those.
+        """
         sizes: dict[str, int] = {}
         async for listed in self._objects.list_objects(self._keys.prefix + prefix):
-            if not self._keys.base_of(listed.key):
+            is_segment_object = self._keys.base_of(listed.key)
+            if not is_segment_object:
                 continue
             if listed.key.endswith(MANIFEST_SUFFIX):
                 yield listed.key, sizes
@@ -284,6 +299,11 @@ class ManifestStore:
                 sizes[listed.key] = listed.size_bytes
 
     async def _read_listed(self, listed: _Listed) -> StoredManifest | CorruptSegmentError | None:
+        """Reads a listed manifest, and notes which of its data objects are absent or of wrong size.
+
+        Returns None if the manifest is gone, is a marker, or is another installation's. The error
+        for a corrupt manifest is returned instead of raised, so that the listing can continue.
+        """
         key, sizes = listed
         try:
             stored = await self.read(keys_of_manifest(key))
@@ -291,13 +311,14 @@ class ManifestStore:
             return None  # deleted since it was listed
         except CorruptSegmentError as error:
             return error
-        # An installation whose prefix extends ours has keys of our form.
-        if not self._is_in_place(stored):
+        # Another installation whose key prefix starts with ours has keys that look like ours.
+        if not self._is_at_expected_key(stored):
             return None
         missing = [
             data_key
             for data_key, size_bytes in stored.manifest.data_sizes(stored.keys).items()
-            # A listing can skip an object that is written meanwhile, and include a later one.
+            # A listing can skip an object that is written meanwhile and still include its
+            # manifest, so ask the store again.
             if sizes.get(data_key) != size_bytes
             and await self._objects.size_bytes(data_key) != size_bytes
         ]
