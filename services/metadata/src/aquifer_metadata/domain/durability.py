@@ -1,4 +1,10 @@
-"""Decides from PostgreSQL's replication whether commits survive the loss of its machine, and what to advise."""
+"""Decides from PostgreSQL's replication whether commits survive the loss of its machine.
+
+It also words the advice for operators. Here, WAL is PostgreSQL's write-ahead log. A *receiver* is a
+client of that log: a standby, which can be promoted, or a *non-standby* such as a WAL archiver,
+which cannot. A receiver is *listed* if `synchronous_standby_names` matches its name, so that it can
+confirm commits.
+"""
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
@@ -6,14 +12,20 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, NamedTuple, Self
 
-_COUNTED: Final = re.compile(r"\s*(any\s+|first\s+)?(\d+)\s*\((.*)\)\s*", re.IGNORECASE | re.DOTALL)
+_COUNTED_LIST: Final = re.compile(
+    r"\s*(any\s+|first\s+)?(\d+)\s*\((.*)\)\s*", re.IGNORECASE | re.DOTALL
+)
 _NAME: Final = re.compile(r'"((?:[^"]|"")*)"|([^\s,]+)')
 _EVERY_NAME: Final = "*"
 _MAX_NAMES: Final = 10
 
 
 class Basis(Enum):
-    """Why commits are known to survive the loss of the database's machine."""
+    """Why commits are known to survive the loss of the database's machine.
+
+    A synchronous standby has them (`STANDBY`), the operator has stated that the database is durable
+    (`STATED`), or they are not known to survive (`NEITHER`).
+    """
 
     STANDBY = auto()
     STATED = auto()
@@ -55,8 +67,12 @@ class Requirement:
 
     @classmethod
     def parse(cls, setting: str) -> Self:
-        """Reads a value that PostgreSQL has accepted. A plain list means `FIRST 1`."""
-        counted = _COUNTED.fullmatch(setting)
+        """Parses a value of `synchronous_standby_names` that PostgreSQL has accepted.
+
+        The forms are `[FIRST] n (names)`, `ANY n (names)`, and a plain list of names, which means
+        `FIRST 1`. An empty value requires no receiver.
+        """
+        counted = _COUNTED_LIST.fullmatch(setting)
         method, count, listed = counted.groups("") if counted else ("", "1", setting)
         names = [quoted.replace('""', '"') or plain for quoted, plain in _NAME.findall(listed)]
         return cls(
@@ -70,12 +86,12 @@ class Requirement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Replication:
-    """What every role can see of a primary's replication.
+    """A primary's replication, as far as every PostgreSQL role can see it.
 
-    The state of a standby is hidden from most, so nothing here depends on it.
+    The state of a standby is hidden from most roles, so nothing here depends on that state.
 
     Attributes:
-        receivers: Those that are connected.
+        receivers: The connected receivers.
         idle_slots: The physical slots without a connection, which reveal standbys that are away.
     """
 
@@ -87,12 +103,16 @@ class Replication:
     @property
     def is_synchronous(self) -> bool:
         """Whether commits can complete now, and only once a standby has them."""
-        impostors, count = len(self._impostors), self.requirement.count
-        return self.has_fsync and impostors < count <= impostors + len(self._listed)
+        non_standbys, required = len(self._listed_non_standbys), self.requirement.count
+        return self.has_fsync and non_standbys < required <= non_standbys + len(
+            self._listed_standbys
+        )
 
     def report(self, basis: Basis) -> DurabilityReport:
-        """Returns the advice. Under the operator's statement, the provider chooses the standby, so
-        only `fsync` draws a warning.
+        """Returns the advice for the operator.
+
+        If the operator has stated that the database is durable, its provider chooses the standby.
+        Then only `fsync=off` draws a warning.
         """
         warnings = [] if basis is Basis.STATED else list(self._standby_warnings())
         if not self.has_fsync:
@@ -102,55 +122,57 @@ class Replication:
             warnings.append(warning)
         return DurabilityReport(
             basis=basis,
-            failover=self._failover(basis),
+            failover=self._failover_advice(basis),
             warnings=warnings,
             blockage="" if basis is Basis.STATED else self._blockage(),
         )
 
     @property
-    def _listed(self) -> list[str]:
+    def _listed_standbys(self) -> list[str]:
         """The connected standbys that can confirm a commit."""
         lists = self.requirement.lists
         return [name for name, is_standby in self.receivers if is_standby and lists(name)]
 
     @property
-    def _impostors(self) -> list[str]:
-        """The other receivers that can confirm a commit."""
+    def _listed_non_standbys(self) -> list[str]:
+        """The connected receivers that can confirm a commit, but cannot be promoted."""
         lists = self.requirement.lists
         return [name for name, is_standby in self.receivers if not is_standby and lists(name)]
 
     @property
     def _candidates(self) -> list[str]:
-        """All that can confirm a commit, including those that are listed but away."""
-        present = [*self._listed, *self._impostors]
+        """The names of all receivers that can confirm a commit: first the connected, then the absent."""
+        present = [*self._listed_standbys, *self._listed_non_standbys]
         known = {_EVERY_NAME, *(name.lower() for name in present)}
         return [*present, *(name for name in self.requirement.names if name.lower() not in known)]
 
     @property
-    def _unlisted(self) -> list[str]:
+    def _unlisted_standbys(self) -> list[str]:
         lists = self.requirement.lists
         return [name for name, is_standby in self.receivers if is_standby and not lists(name)]
 
     def _standby_warnings(self) -> Iterator[str]:
-        """Yields no warning for unlisted standbys or a quorum, which failover managers such as
-        Patroni set up and respect.
+        """Yields a warning if a failover could promote a standby that lacks commits.
+
+        Unlisted standbys beside listed ones, and a quorum, draw no warning, because failover
+        managers such as Patroni set them up and respect them.
         """
-        count, candidates = self.requirement.count, self._candidates
-        if not count:
-            if standbys := [*self._unlisted, *self.idle_slots]:
+        required, candidates = self.requirement.count, self._candidates
+        if not required:
+            if standbys := [*self._unlisted_standbys, *self.idle_slots]:
                 yield (
                     f"PostgreSQL has only asynchronous standbys ({_joined(standbys)}): a failover to one can lose"
                     " commits, which stops the cluster until it is rebuilt; turn on your failover manager's synchronous"
                     " mode, or name one standby in synchronous_standby_names and promote only that one"
                 )
-        elif impostors := self._impostors:
+        elif others := self._listed_non_standbys:
             yield (
-                f"synchronous_standby_names lets {_joined(impostors)} confirm commits in place of a standby, but a WAL"
+                f"synchronous_standby_names lets {_joined(others)} confirm commits in place of a standby, but a WAL"
                 " archiver or a logical subscriber cannot be promoted; list only standbys, each by a name of its own"
             )
-        elif len(candidates) > count and not self.requirement.is_quorum:
+        elif len(candidates) > required and not self.requirement.is_quorum:
             yield (
-                f"PostgreSQL waits for only {count} of the standbys {_joined(candidates)}, so the "
+                f"PostgreSQL waits for only {required} of the standbys {_joined(candidates)}, so the "
                 "rest are asynchronous: a failover to one can lose commits, which stops the "
                 "cluster until it is rebuilt; begin synchronous_standby_names with FIRST "
                 f"{len(candidates)} to wait for all, or list only the standby that you would "
@@ -158,33 +180,39 @@ class Replication:
             )
 
     def _blockage(self) -> str:
-        count, present = self.requirement.count, len(self._listed) + len(self._impostors)
-        if present >= count:
+        """Returns why no commit can complete, with the remedy; empty if enough receivers can confirm."""
+        required, connected = (
+            self.requirement.count,
+            len(self._listed_standbys) + len(self._listed_non_standbys),
+        )
+        if connected >= required:
             return ""
-        away = _joined(self._candidates[present:])
+        # The connected candidates come first, so the rest are away.
+        away = _joined(self._candidates[connected:])
         return (
-            f"PostgreSQL commits nothing, because it waits for {count} of its standbys and {present} can confirm"
+            f"PostgreSQL commits nothing, because it waits for {required} of its standbys and {connected} can confirm"
             f"{away and f' (not connected: {away})'}; start a standby, or correct synchronous_standby_names"
         )
 
-    def _failover(self, basis: Basis) -> str:
-        count, candidates = self.requirement.count, self._candidates
-        if not count:
-            unlisted = _joined(self._unlisted)
+    def _failover_advice(self, basis: Basis) -> str:
+        """Returns a sentence on which standbys are safe to promote; empty if there is nothing to say."""
+        required, candidates = self.requirement.count, self._candidates
+        if not required:
+            unlisted = _joined(self._unlisted_standbys)
             return (
                 unlisted and f"A failover to {unlisted} can lose commits, and then needs a rebuild."
             )
-        if self._impostors or len(candidates) < count:
+        if self._listed_non_standbys or len(candidates) < required:
             return ""
         # A listed standby lacks what was committed while the list was empty, until it has confirmed a later commit.
         if basis is Basis.NEITHER or not self.is_synchronous:
             return "No standby is known to have every commit, so a failover may need a rebuild."
-        if len(candidates) == count:
+        if len(candidates) == required:
             return f"A failover is safe only to {_joined(candidates, ' or ')}."
-        spare = "no standby is" if count == 1 else f"fewer than {count} standbys are"
+        tolerable_loss = "no standby is" if required == 1 else f"fewer than {required} standbys are"
         return (
             f"A failover is safe only to the standby with the most WAL among {_joined(candidates)},"
-            f" and only if {spare} lost with the primary."
+            f" and only if {tolerable_loss} lost with the primary."
         )
 
 

@@ -1,5 +1,8 @@
-"""Decides which of a source's ACLs and quotas a link may apply, so that nothing changes for the
-clients of other topics.
+"""Decides which of a source cluster's ACLs and quotas a link may apply to this cluster.
+
+A link must change nothing for the clients of *other topics*: those that it does not copy, because
+they are already promoted or do not come from its source. A change that would affect those clients
+is *withheld*.
 """
 
 from bisect import bisect_left
@@ -32,12 +35,14 @@ class AccessScope:
         foreign: Iterable[str],
         copies_shared: bool = False,
     ) -> None:
-        """`copying` are the link's.
+        """Groups this cluster's topics by their relation to the link.
 
-        `promoted` have moved from its source, and `foreign` do not come from there.
-
-        With `copies_shared`, the operator also wants the ACLs and quotas that are not about topics,
-        whichever clients they affect.
+        Args:
+            copying: The topics that the link copies.
+            promoted: The topics that have moved here from the link's source.
+            foreign: The topics that do not come from that source.
+            copies_shared: The operator also wants the ACLs and quotas that are not about topics,
+                whichever clients they affect.
         """
         self.missing: set[Acl] = set()
         self._copies_shared = copies_shared
@@ -49,26 +54,32 @@ class AccessScope:
     def acl_changes(
         self, wanted: Iterable[Acl], present: Set[Acl], own: Set[Acl]
     ) -> tuple[set[Acl], set[Acl]]:
-        """Returns the ACLs to add and to remove. `own` are those that the link has added.
+        """Returns the ACLs to add and the ACLs to remove, and records what is withheld.
 
-        Clients that have moved keep what they have, because their access is often revoked at the
-        source to keep them away from it.
+        A topic ACL that also covers other topics is replaced by a literal ACL for each copied topic
+        that it covers. An ACL that clients of promoted topics may need is not removed, because
+        their access is often revoked at the source to keep them away from there.
+
+        Args:
+            wanted: The source's ACLs.
+            present: This cluster's ACLs.
+            own: The ACLs that the link has added. No others are removed.
         """
-        kept: set[Acl] = set()
+        to_have: set[Acl] = set()
         for entry in wanted:
-            if entry in present or not self._reaches_others(entry):
-                kept.add(entry)
+            if entry in present or not self._affects_other_topics(entry):
+                to_have.add(entry)
             else:
-                self.withheld.add(_resource(entry))
+                self.withheld.add(_resource_text(entry))
                 if entry.resource_type != ResourceType.TOPIC:
                     self.missing.add(entry)
-                kept.update(
+                to_have.update(
                     entry._replace(resource_name=name, pattern_type=PatternType.LITERAL.value)
-                    for name in _covered(entry, self._copying)
+                    for name in _covered_topics(entry, self._copying)
                 )
-        needed = {entry for entry in own - kept if self._serves_promoted(entry)}
-        self.withheld.update(map(_resource, needed))
-        return kept - present, set(own - kept - needed)
+        needed_by_promoted = {entry for entry in own - to_have if self._serves_promoted(entry)}
+        self.withheld.update(map(_resource_text, needed_by_promoted))
+        return to_have - present, set(own - to_have - needed_by_promoted)
 
     def quota_changes(
         self,
@@ -76,34 +87,47 @@ class AccessScope:
         present: Mapping[QuotaKey, float],
         own: Collection[QuotaKey],
     ) -> dict[QuotaKey, float | None]:
-        """Returns the new rates, or None to remove one.
+        """Returns the quotas to change, each with its new rate, or with None to remove it.
 
-        `own` are the quotas that the link has set; an operator's stay.
+        A change is withheld if it may affect clients of other topics: any change once a topic is
+        promoted, and a new default quota while there are other topics. With `copies_shared`, new
+        quotas are never withheld.
+
+        Args:
+            wanted: The source's quotas.
+            present: This cluster's quotas.
+            own: The quotas that the link has set. Those that an operator has set never change.
         """
         changes: dict[QuotaKey, float | None] = {}
         for key in {*own, *(wanted.keys() - present.keys())}:
             if wanted.get(key) == present.get(key):
                 continue
-            name = key.user or key.client_id
-            is_shared = self.promoted or (self._others and not name and key not in own)
-            if is_shared and not (self._copies_shared and key not in own):
+            name = key.user or key.client_id  # A default quota has neither.
+            may_affect_others = self.promoted or (self._others and not name and key not in own)
+            if may_affect_others and not (self._copies_shared and key not in own):
                 self.withheld.add(f"quota of {name}" if name else "default quota")
             else:
                 changes[key] = wanted.get(key)
         return changes
 
-    def _reaches_others(self, entry: Acl) -> bool:
+    def _affects_other_topics(self, entry: Acl) -> bool:
+        """Returns whether adding an ACL could affect the clients of other topics.
+
+        With `copies_shared`, only topic ACLs count.
+        """
         if entry.resource_type == ResourceType.TOPIC:
-            return any(_covered(entry, self._others))
+            return any(_covered_topics(entry, self._others))
         if self._copies_shared:
             return False
         if entry.resource_type == ResourceType.CLUSTER or _is_wildcard(entry):
             return bool(self._others)
+        # A named resource, such as a group, may be in use by the clients of promoted topics.
         return bool(self.promoted) and entry.permission_type == Permission.DENY
 
     def _serves_promoted(self, entry: Acl) -> bool:
+        """Returns whether the clients of promoted topics may depend on an ACL."""
         if entry.resource_type == ResourceType.TOPIC:
-            return any(_covered(entry, self.promoted))
+            return any(_covered_topics(entry, self.promoted))
         return bool(self.promoted)
 
 
@@ -111,19 +135,20 @@ def _is_wildcard(entry: Acl) -> bool:
     return (entry.resource_name, entry.pattern_type) == (WILDCARD, PatternType.LITERAL)
 
 
-def _covered(entry: Acl, names: Sequence[str]) -> Iterator[str]:
-    """Yields the topics that an ACL applies to, given their sorted names."""
+def _covered_topics(entry: Acl, names: Sequence[str]) -> Iterator[str]:
+    """Yields the topics among `names`, which must be sorted, that an ACL applies to."""
     if entry.resource_type != ResourceType.TOPIC:
         return
+    # The wildcard is treated as an empty prefix. All matches are adjacent in the sorted names.
     name = "" if _is_wildcard(entry) else entry.resource_name
-    later = (names[index] for index in range(bisect_left(names, name), len(names)))
+    from_name_on = (names[index] for index in range(bisect_left(names, name), len(names)))
     if entry.pattern_type == PatternType.LITERAL and name:
-        yield from takewhile(name.__eq__, later)
+        yield from takewhile(name.__eq__, from_name_on)
     else:
-        yield from takewhile(lambda other: other.startswith(name), later)
+        yield from takewhile(lambda other: other.startswith(name), from_name_on)
 
 
-def _resource(entry: Acl) -> str:
+def _resource_text(entry: Acl) -> str:
     kind = ResourceType(entry.resource_type)
     if kind is ResourceType.CLUSTER:
         return "the cluster"

@@ -1,10 +1,10 @@
 """Holds an acknowledgement back until the bucket has a cluster manifest with its change.
 
-An export commits its sequence number before it reads the database. So a change is in every manifest
-whose number is higher than the last one that was taken when the change had committed. The request
-records that number as *wanted*, a storage service takes a *turn* and writes a manifest, and the
-request returns once the *stored* number has reached its own. All waiting requests share one
-manifest.
+Manifests have sequence numbers, and an export commits its number before it reads the database. So a
+committed change is in every manifest whose number is taken after the commit. A request records the
+next such number as *wanted*, and holds it as its *ticket*. A storage service, the *writer*, takes a
+*turn* and writes a manifest. The request returns once the *stored* number has reached its ticket.
+All waiting requests share one manifest.
 
 A commit is *exposed* if the loss of the database's machine could undo it, and the cluster has a
 bucket to be rebuilt from.
@@ -36,8 +36,12 @@ _NOT_STORED: Final = (
 
 
 class Ticket(NamedTuple):
-    """The manifest that a request needs, the last one that was stored, and for how long requests
-    have been waiting without getting any.
+    """A request's demand for a manifest.
+
+    Attributes:
+        sequence: The number of the manifest that the request needs.
+        stored_sequence: The number of the last manifest that was stored.
+        overdue_s: For how long requests have been waiting without getting any manifest.
     """
 
     sequence: int
@@ -59,8 +63,10 @@ class ManifestDemand(Protocol):
         """Subscribes to hints."""
 
     async def want(self) -> Ticket | None:
-        """Asks for a manifest with all that is committed; None without a writer, or if no broker
-        node has registered or uses remote storage.
+        """Asks for a manifest with everything that is committed, and returns the ticket for it.
+
+        Returns None if the cluster has no writer, or if no broker node has registered or uses
+        remote storage.
         """
 
     async def stored_sequence(self) -> int | None:
@@ -70,9 +76,10 @@ class ManifestDemand(Protocol):
         """Returns for how long a manifest has been wanted while none was stored; 0 if none is wanted."""
 
     async def claim(self) -> str | None:
-        """Records that the cluster has a writer.
+        """Records that the cluster has a writer, and tries to give the caller the turn.
 
-        Returns its id if a manifest is wanted, and no other writer has the turn.
+        Returns the cluster's id if a manifest is wanted and no other writer has the turn; otherwise
+        None.
         """
 
     async def end_turn(self, cluster_id: str, sequence: int) -> None:
@@ -84,7 +91,7 @@ class Protection(Protocol):
 
     @property
     def basis(self) -> Basis:
-        """What held at the last look."""
+        """Why commits were known to survive at the last poll of the standbys, if they were."""
 
     async def protects_commits(self) -> bool:
         """Returns whether every commit so far is known to survive the loss of the database's machine."""
@@ -93,7 +100,8 @@ class Protection(Protocol):
 class AwaitedManifests:
     """Lets requests wait for a manifest, and gives storage services their turns.
 
-    Concurrent requests share statements.
+    Concurrent requests share database statements through the two batchers. `level` returns the
+    cluster level; below the level that supports waiting, no request waits.
     """
 
     def __init__(
@@ -105,9 +113,10 @@ class AwaitedManifests:
         self._clock = clock
         self._has_writer = False
         self._writer_check_due_s = 0.0
-        self._tickets: RequestBatcher[None, Ticket | None] = RequestBatcher(
+        self._ticket_requests: RequestBatcher[None, Ticket | None] = RequestBatcher(
             self._want, most_together=_MAX_BATCH
         )
+        # Batches the reads of the stored sequence number.
         self._stored: RequestBatcher[None, int | None] = RequestBatcher(
             self._read_stored, most_together=_MAX_BATCH
         )
@@ -115,57 +124,64 @@ class AwaitedManifests:
     async def is_exposed(self, *, is_exact: bool = True) -> bool:
         """Returns whether the commits so far are exposed.
 
-        Without `is_exact`, it goes by the last look at the standbys.
+        If `is_exact` is false, the answer relies on the last poll of PostgreSQL's standbys.
         """
-        if not self._is_available:
+        if not self._level_supports_waiting:
             return False
         protection = self._protection
-        if await protection.protects_commits() if is_exact else protection.basis != Basis.NEITHER:
+        is_protected = (
+            await protection.protects_commits() if is_exact else protection.basis != Basis.NEITHER
+        )
+        if is_protected:
             return False
         if not self._has_writer and self._clock.monotonic_s() >= self._writer_check_due_s:
-            await self._stored.answer(None)
+            await self._stored.answer(None)  # The read updates `_has_writer`.
         return self._has_writer
 
     async def are_markers_mirrored(self) -> bool:
-        """Returns whether coordinators answer only once the mirror has a round, so that a manifest
-        need not wait for it.
+        """Returns whether coordinators answer only once the journal's mirror in the bucket has a round.
+
+        A manifest then need not wait for the mirror.
         """
-        return self._is_available and not await self._protection.protects_commits()
+        return self._level_supports_waiting and not await self._protection.protects_commits()
 
     async def wait(self, at_most_s: float = MAX_WAIT_S, *, is_patient: bool = True) -> None:
-        """Returns once the bucket has everything that is committed.
+        """Waits until the bucket has a manifest with everything that is committed.
+
+        It returns at once if the cluster writes no manifests to wait for.
 
         Args:
             at_most_s: The longest wait.
-            is_patient: Without it, the time counts from when manifests stopped arriving, so that an
-                outage fails requests at once.
+            is_patient: If false, `at_most_s` counts from when manifests stopped arriving, so that
+                an outage fails requests at once.
 
         Raises:
-            UnavailableError: The bucket may lack it (CHANGE_NOT_IN_BUCKET), or the database is
-                unavailable.
+            UnavailableError: No such manifest was stored in time (CHANGE_NOT_IN_BUCKET), or the
+                database is unavailable.
         """
-        if not self._is_available:
+        if not self._level_supports_waiting:
             return
-        until_s = self._clock.monotonic_s() + at_most_s
+        deadline_s = self._clock.monotonic_s() + at_most_s
         with self._demand.changes() as changes:
-            if (ticket := await self._tickets.answer(None)) is None:
+            if (ticket := await self._ticket_requests.answer(None)) is None:
                 return
-            until_s -= 0 if is_patient else ticket.overdue_s
-            stored = ticket.stored_sequence
-            while (left_s := until_s - self._clock.monotonic_s()) > 0:
+            deadline_s -= 0 if is_patient else ticket.overdue_s
+            stored_sequence = ticket.stored_sequence
+            while (left_s := deadline_s - self._clock.monotonic_s()) > 0:
                 await changes.wait(left_s)
-                if (stored := await self._stored.answer(None) or 0) >= ticket.sequence:
+                if (stored_sequence := await self._stored.answer(None) or 0) >= ticket.sequence:
                     return
         raise UnavailableError(
             _NOT_STORED,
             reason=ErrorReason.CHANGE_NOT_IN_BUCKET,
-            metadata={WANTED_SEQUENCE: str(ticket.sequence), STORED_SEQUENCE: str(stored)},
+            metadata={WANTED_SEQUENCE: str(ticket.sequence), STORED_SEQUENCE: str(stored_sequence)},
         )
 
     async def secure_position(self) -> None:
-        """Returns once no rebuild would undo a group's position that was just committed.
+        """Waits until no rebuild would undo a consumer group's offsets that were just committed.
 
-        A consumer's heartbeats queue behind its commits, so in an outage of the store this fails without waiting.
+        A consumer's heartbeats queue behind its commits, so in an outage of the store this fails
+        without waiting.
         """
         if await self.is_exposed():
             await self.wait(MAX_POSITION_WAIT_S, is_patient=False)
@@ -175,8 +191,9 @@ class AwaitedManifests:
         return await self._demand.overdue_s()
 
     async def next_turn(self) -> str | None:
-        """Waits a while until the caller is to write a manifest, and returns the cluster's id; None
-        if none is wanted.
+        """Waits until the calling storage service has the turn to write a manifest.
+
+        Returns the cluster's id, or None if the caller gets no turn within `_TURN_WAIT_S`.
         """
         until_s = self._clock.monotonic_s() + _TURN_WAIT_S
         with self._demand.changes() as changes:
@@ -188,11 +205,11 @@ class AwaitedManifests:
         return cluster_id
 
     async def end_turn(self, cluster_id: str, sequence: int) -> None:
-        """Records that a manifest is stored, or with 0, that a turn has failed."""
+        """Records that the manifest `sequence` is stored. A `sequence` of 0 means that the turn failed."""
         await self._demand.end_turn(cluster_id, sequence)
 
     @property
-    def _is_available(self) -> bool:
+    def _level_supports_waiting(self) -> bool:
         return ClusterLevel.known(self._level()).awaits_bucket
 
     async def _want(self, asked: Sequence[None]) -> list[Ticket | None]:
