@@ -1,4 +1,8 @@
-"""Keeps a replaced segment until the data of what replaces it has been seen in the store."""
+"""Keeps a replaced segment until the segments that replace it have been seen in the store.
+
+A segment is *replaced* when a rewrite or a rebuild has retired it. Its *successors* are the
+finished segments that have its offsets.
+"""
 
 from collections.abc import Sequence
 
@@ -53,8 +57,10 @@ class Successors:
     async def deletable(
         self, candidates: Sequence[RetentionCandidate], log_start_offset: int
     ) -> tuple[list[RetentionCandidate], list[AquiferError]]:
-        """Returns the candidates of one partition that may be deleted, and an error for each that
-        is the only holder of some offsets.
+        """Returns which of one partition's candidates may be deleted, and an error for each other one.
+
+        A replaced segment is kept if it is intact and has offsets, at or above the log start, that
+        no successor in the store has.
 
         Raises:
             AquiferError: Metadata or the store did not respond.
@@ -62,23 +68,31 @@ class Successors:
         replaced = [
             candidate.metadata for candidate in candidates if is_replaced(candidate.metadata)
         ]
-        held = await self._held(replaced, log_start_offset)
-        kept = {
+        covered = await self._offsets_of_stored_successors(replaced, log_start_offset)
+        errors_by_id = {
             segment.segment_id: _only_copy(segment, missing)
             for segment in replaced
-            if (missing := without([offsets_of(segment, log_start_offset)], held))
+            if (missing := without([offsets_of(segment, log_start_offset)], covered))
             and await seen_in_store(self._storage, segment)
         }
-        free = [candidate for candidate in candidates if candidate.metadata.segment_id not in kept]
-        return free, list(kept.values())
+        deletable = [
+            candidate
+            for candidate in candidates
+            if candidate.metadata.segment_id not in errors_by_id
+        ]
+        return deletable, list(errors_by_id.values())
 
-    async def _held(
+    async def _offsets_of_stored_successors(
         self, replaced: Sequence[RemoteLogSegmentMetadata], log_start_offset: int
     ) -> list[range]:
+        """Returns the offset ranges of the successors whose objects are all in the store.
+
+        A successor counts if it overlaps one of the `replaced` segments at or above the log start.
+        """
         ranges = (offsets_of(segment, log_start_offset) for segment in replaced)
-        if not (wanted := list(filter(None, ranges))):
+        if not (replaced_ranges := list(filter(None, ranges))):
             return []
-        tip, stop = replaced[0].topic_id_partition, max(offsets.stop for offsets in wanted)
+        tip, stop = replaced[0].topic_id_partition, max(offsets.stop for offsets in replaced_ranges)
         successors = []
         async with closing(listed_segments(self._metadata, tip)) as listing:
             async for segment in listing:
@@ -86,7 +100,7 @@ class Successors:
                     break
                 if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED and any(
                     segment.start_offset < offsets.stop and offsets.start <= segment.end_offset
-                    for offsets in wanted
+                    for offsets in replaced_ranges
                 ):
                     successors.append(segment)
         return [
@@ -97,6 +111,7 @@ class Successors:
 
 
 def _only_copy(segment: RemoteLogSegmentMetadata, offsets: Sequence[range]) -> AquiferError:
+    """Returns the error for a replaced segment that is kept as the only holder of `offsets`."""
     tip = segment.topic_id_partition
     return PreconditionError(
         f"replaced segment {segment.segment_id.id} is kept, because no other has offsets "

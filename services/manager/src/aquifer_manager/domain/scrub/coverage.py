@@ -1,4 +1,7 @@
-"""Determines in one streaming pass which offsets of a segment other segments cover."""
+"""Determines in one streaming pass which offsets of a segment other segments cover.
+
+A range of offsets is a pair of its first and last offset, both inclusive.
+"""
 
 from collections import deque
 from collections.abc import Iterable
@@ -16,12 +19,13 @@ class Coverage:
 
     def __init__(self, segment: RemoteLogSegmentMetadata) -> None:
         self.segment = segment
-        self._open = {epoch: [offsets] for epoch, offsets in segment.epoch_ranges().items()}
+        self._uncovered = {epoch: [offsets] for epoch, offsets in segment.epoch_ranges().items()}
 
     def note(self, other: RemoteLogSegmentMetadata) -> None:
-        """Subtracts another stored segment, if it is finished.
+        """Counts the offsets of another stored segment as covered, if that segment is finished.
 
-        One of an earlier generation may have records that were removed since.
+        A segment of an earlier generation does not count, because it may have records that a
+        rewrite has removed since.
         """
         if (
             other.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED
@@ -29,32 +33,39 @@ class Coverage:
             or other.generation < self.segment.generation
         ):
             return
-        for epoch, taken in other.epoch_ranges().items():
-            if self._open.get(epoch):
-                self._open[epoch] = _without(self._open[epoch], taken)
+        for epoch, covered in other.epoch_ranges().items():
+            if self._uncovered.get(epoch):
+                self._uncovered[epoch] = _without(self._uncovered[epoch], covered)
 
     def left(self, log: LogDescription | None, log_start_offset: int) -> list[_Range]:
-        """Offsets at or above the log start that neither another segment nor the local log covers.
+        """Returns the ranges from the log start on that neither another segment nor `log` covers.
 
-        Local records count only above the broker's highest remote offset; it may delete the others
-        at any time.
+        `log` is the leader's local log, if known. Its records count only above the broker's highest
+        remote offset, because the broker may delete the others at any time.
         """
         local = {} if log is None else _local_ranges(log)
-        left: list[_Range] = []
-        for epoch, ranges in self._open.items():
-            open_ranges = [(max(first, log_start_offset), last) for first, last in ranges]
+        uncovered: list[_Range] = []
+        for epoch, ranges in self._uncovered.items():
+            remaining = [(max(first, log_start_offset), last) for first, last in ranges]
             if epoch in local:
-                open_ranges = _without(open_ranges, local[epoch])
-            left += [(first, last) for first, last in open_ranges if first <= last]
-        return left
+                remaining = _without(remaining, local[epoch])
+            uncovered += [(first, last) for first, last in remaining if first <= last]
+        return uncovered
 
 
 class Coverages:
-    """Coverage of several segments by others, which are fed in start offset order."""
+    """Tracks the `Coverage` of several segments, while other segments are noted by start offset.
+
+    A tracked segment is *reached* once a noted segment ends at or after its start. It is dropped
+    from the reached ones once a noted segment starts after its end.
+
+    Attributes:
+        any_noted: Whether `note` has been called.
+    """
 
     def __init__(self, segments: Iterable[RemoteLogSegmentMetadata]) -> None:
         self._of = {segment.segment_id.id: Coverage(segment) for segment in segments}
-        self._later = deque(
+        self._not_reached = deque(
             sorted(self._of.values(), key=lambda coverage: coverage.segment.start_offset)
         )
         self._reached: list[Coverage] = []
@@ -65,10 +76,10 @@ class Coverages:
         return self._of[segment_id]
 
     def note(self, other: RemoteLogSegmentMetadata) -> None:
-        """Subtracts another stored segment."""
+        """Counts another stored segment towards the coverage of the tracked segments that it overlaps."""
         self.any_noted = True
-        while self._later and self._later[0].segment.start_offset <= other.end_offset:
-            self._reached.append(self._later.popleft())
+        while self._not_reached and self._not_reached[0].segment.start_offset <= other.end_offset:
+            self._reached.append(self._not_reached.popleft())
         if not self._reached:
             return
         self._reached = [
@@ -88,13 +99,14 @@ def _local_ranges(log: LogDescription) -> dict[int, tuple[int, int]]:
     }
 
 
-def _without(ranges: list[tuple[int, int]], taken: tuple[int, int]) -> list[tuple[int, int]]:
-    first, last = taken
+def _without(ranges: list[tuple[int, int]], removed: tuple[int, int]) -> list[tuple[int, int]]:
+    """Returns `ranges` without the offsets of `removed`. A range with first > last is empty."""
+    first, last = removed
     if first > last:
         return ranges
-    left = []
+    remaining = []
     for start, end in ranges:
         if start <= end:
             parts = (start, min(end, first - 1)), (max(start, last + 1), end)
-            left += [(low, high) for low, high in parts if low <= high]
-    return left
+            remaining += [(low, high) for low, high in parts if low <= high]
+    return remaining

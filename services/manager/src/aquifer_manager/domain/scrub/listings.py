@@ -18,15 +18,16 @@ logger = structlog.get_logger(__name__)
 async def unlisted_segments(
     storage: RemoteStorageManager, metadata: RemoteLogMetadataManager, tip: TopicIdPartition
 ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-    """Stored segments missing from metadata's listing. The listing may be stale, so check each again.
+    """Yields the partition's segments that are in the store but not in metadata's listing.
 
-    The store lists segments by offset; one that is out of order is reported as unlisted.
+    The listing may be stale, so the caller must check each segment again. The store lists segments
+    by offset; a segment that comes out of order is reported as unlisted.
 
     Raises:
         AquiferError: metadata or the store did not respond.
     """
     async with closing(segment_pages(metadata, tip)) as pages:
-        listed = _Listed(pages)
+        listed = _MetadataListing(pages)
         async with closing(_stored(storage, tip, _prefix(tip))) as stored:
             async for segment in stored:
                 if not await listed.has(segment):
@@ -36,6 +37,7 @@ async def unlisted_segments(
 async def is_stored(storage: RemoteStorageManager, segment: RemoteLogSegmentMetadata) -> bool:
     """Whether the store still lists a segment."""
     tip = segment.topic_id_partition
+    # A segment's keys begin with its start offset, padded to 20 digits.
     prefix = f"{_prefix(tip)}{segment.start_offset:020d}-"
     async with closing(_stored(storage, tip, prefix)) as stored:
         async for candidate in stored:
@@ -44,27 +46,33 @@ async def is_stored(storage: RemoteStorageManager, segment: RemoteLogSegmentMeta
     return False
 
 
-class _Listed:
-    """Metadata's listing, read lazily."""
+class _MetadataListing:
+    """Metadata's listing of a partition's segments, read page by page as it is needed.
+
+    It remembers only the ids of the segments at the highest start offset that was asked about.
+    """
 
     def __init__(self, pages: AsyncIterator[list[RemoteLogSegmentMetadata]]) -> None:
         self._pages = pages
         self._ahead: deque[RemoteLogSegmentMetadata] = deque()
         self._start_offset = -1
-        self._ids: set[KafkaUuid] = set()
+        self._ids_at_start_offset: set[KafkaUuid] = set()
 
     async def has(self, segment: RemoteLogSegmentMetadata) -> bool:
         """Whether a segment is listed. Call in ascending order of start offset."""
         start_offset = segment.start_offset
         if start_offset > self._start_offset:
-            self._start_offset, self._ids = start_offset, set()
-            while await self._is_ahead() and self._ahead[0].start_offset <= start_offset:
+            self._start_offset, self._ids_at_start_offset = start_offset, set()
+            while await self._has_more() and self._ahead[0].start_offset <= start_offset:
                 listed = self._ahead.popleft()
                 if listed.start_offset == start_offset:
-                    self._ids.add(listed.segment_id.id)
-        return start_offset == self._start_offset and segment.segment_id.id in self._ids
+                    self._ids_at_start_offset.add(listed.segment_id.id)
+        return (
+            start_offset == self._start_offset
+            and segment.segment_id.id in self._ids_at_start_offset
+        )
 
-    async def _is_ahead(self) -> bool:
+    async def _has_more(self) -> bool:
         if not self._ahead:
             self._ahead.extend(await anext(self._pages, []))
         return bool(self._ahead)
@@ -73,14 +81,18 @@ class _Listed:
 async def _stored(
     storage: RemoteStorageManager, tip: TopicIdPartition, prefix: str
 ) -> AsyncIterator[RemoteLogSegmentMetadata]:
+    """Yields the partition's stored segments under a key prefix, as their manifests describe them.
+
+    Damaged manifests are logged and skipped.
+    """
     try:
         async with closing(storage.list_stored_segments(prefix)) as listing:
             async for stored in listing:
                 if stored.metadata.topic_id_partition == tip:
                     yield stored.metadata
     except CorruptDataError as error:
-        # Raised after all valid manifests. Corrupt segments that metadata knows are checked
-        # individually.
+        # The listing raises this only after it has yielded all valid manifests. Corrupt segments
+        # that metadata knows are checked individually.
         logger.warning("manifests_damaged", topic=tip.topic, partition=tip.partition, error=error)
 
 
