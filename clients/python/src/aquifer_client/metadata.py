@@ -169,7 +169,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """Returns consecutive segments for a read of `max_bytes` from `offset`, as the interface defines them."""
+        """Returns the consecutive finished segments of an epoch from `offset` on, up to about `max_bytes`."""
         answer = await self._metadata.get_segment_run(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,

@@ -134,7 +134,11 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
     async def delete_remains(
         self, topic_id_partition: TopicIdPartition, *, superseded: bool = False
     ) -> None:
-        """Has the service delete the objects that a partition has left in the store."""
+        """Erases what the store still has of a partition whose topic is deleted for good.
+
+        With `superseded`, it instead erases a live partition's data that has no manifest and whose
+        offsets are in other segments.
+        """
         request = pb.DeleteRemainsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), superseded=superseded
         )

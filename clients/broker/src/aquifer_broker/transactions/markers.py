@@ -1,4 +1,12 @@
-"""Transaction markers: sent by the coordinator, appended by partition leaders."""
+"""Transaction markers, which the transaction coordinator sends and partition leaders append.
+
+The markers of coordinated partitions go to the batch coordinator instead of a leader.
+
+A log can lose a marker, so that an earlier transaction stays open in it: that transaction *hangs*.
+To tell it from the current one, a request gives for each partition the producer's last completed
+transaction there, as an `Ended` (its position in the log and its outcome). A `Missed` records a
+marker that a partition did not get because its topic was deleted.
+"""
 
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -54,20 +62,21 @@ logger = structlog.get_logger(__name__)
 
 _REPLICATION_TIMEOUT_S: Final = 5.0
 # A partition with a later producer epoch, or with an earlier transaction that hangs, will never accept the marker.
-_FINAL: Final = (ErrorCode.none, ErrorCode.invalid_producer_epoch)
+_NOT_RETRIED: Final = (ErrorCode.none, ErrorCode.invalid_producer_epoch)
 _DECIDED: Final = (Fate.COMMITTED, Fate.ABORTED)
 _NO_RESPONSE: Final = MarkerResult(ErrorCode.network_exception)
 
 
 class _AlreadyEndedError(Exception):
-    """Another marker was appended first."""
+    """Another marker has ended the transaction before this one could be appended."""
 
 
 class MarkerWriter:
     """Appends markers to the partitions that this broker leads.
 
     Attributes:
-        coordinated: Takes the markers of coordinated partitions, if the cluster has a metadata service.
+        coordinated: Sends the markers of coordinated partitions to the batch coordinator. None if
+            the cluster has no metadata service.
     """
 
     def __init__(
@@ -83,7 +92,10 @@ class MarkerWriter:
 
     @contextmanager
     def guard(self, partition: Partition, producer_id: int) -> Iterator[asyncio.Event]:
-        """An event that is set in the same step as a marker of the producer is appended (KIP-890)."""
+        """Yields an event that is set when a marker of the producer is appended to the partition (KIP-890).
+
+        The event is set in the same step as the append, and only while the context is open.
+        """
         ended = asyncio.Event()
         guards = self._guards.setdefault((partition, producer_id), set())
         guards.add(ended)
@@ -102,8 +114,12 @@ class MarkerWriter:
         commit: bool,
         coordinator_epoch: int,
     ) -> dict[tuple[str, int], ErrorCode]:
-        """Serves Kafka's WriteTxnMarkers, which does not say whether the end of the transaction bumped the epoch."""
-        request = _of_either_protocol(producer, partitions, commit, coordinator_epoch)
+        """Serves Kafka's WriteTxnMarkers, and returns the error code of each partition.
+
+        That request does not say whether the end of the transaction bumped the producer's epoch, so
+        the markers must fit both cases.
+        """
+        request = _request_for_either_protocol(producer, partitions, commit, coordinator_epoch)
         return {name: result.code for name, result in (await self.end(request)).items()}
 
     async def write_to(
@@ -114,13 +130,17 @@ class MarkerWriter:
         commit: bool,
         coordinator_epoch: int,
     ) -> ErrorCode:
-        """As `write`, for one hosted partition. A coordinated one may be in the trash."""
-        where = partition.topic_id_partition
-        name = where.topic, where.partition
-        request = _of_either_protocol(producer, [name], commit, coordinator_epoch)
+        """Writes a marker to one partition that this broker hosts, and returns the error code.
+
+        A coordinated partition gets the marker even if its topic is in the trash.
+        """
+        tip = partition.topic_id_partition
+        name = tip.topic, tip.partition
+        request = _request_for_either_protocol(producer, [name], commit, coordinator_epoch)
+        # A topic in the trash has given up its name, so its log must be found by the topic id.
         if self.coordinated and not partition.log.config.presence.owns_name:
-            ended = await self.coordinated.end_in_deleted(request, [where])
-            return ended[where].code if ended else ErrorCode.unknown_topic_or_partition
+            results = await self.coordinated.end_in_deleted(request, [tip])
+            return results[tip].code if results else ErrorCode.unknown_topic_or_partition
         return (await self.end(request))[name].code
 
     async def receive(self, sender: int, payload: memoryview) -> bytes:
@@ -131,35 +151,51 @@ class MarkerWriter:
     async def end(
         self, request: MarkerRequest, marked: Iterable[PartitionName] = ()
     ) -> dict[PartitionName, MarkerResult]:
-        """Appends a marker to each partition and waits until it is replicated.
+        """Ends a transaction: writes a marker to each partition, and waits until it is replicated.
 
-        A partition in which an earlier transaction hangs gets none, and reports
-        INVALID_PRODUCER_EPOCH. It needs none either, because it has refused this transaction's
-        batches. `marked` has the transaction's partitions that an earlier attempt has ended.
+        Returns the result of each partition. A partition in which an earlier transaction hangs gets
+        no marker, and reports INVALID_PRODUCER_EPOCH. It needs none, because it has refused this
+        transaction's batches.
+
+        Args:
+            marked: The transaction's partitions that have their marker from an earlier attempt.
         """
-        if min(request.producer) < 0:
+        has_negative_id_or_epoch = min(request.producer) < 0
+        if has_negative_id_or_epoch:
             return dict.fromkeys(request.partitions, MarkerResult(ErrorCode.invalid_request))
-        named = self.coordinated.logs(request.partitions) if self.coordinated else {}
-        logs = {
+        logs_by_name = self.coordinated.logs(request.partitions) if self.coordinated else {}
+        # A name may belong to another topic than the one that the request means, so compare ids.
+        coordinated_logs = {
             name: log
-            for name, log in named.items()
+            for name, log in logs_by_name.items()
             if request.is_for(name[0], split_key(log.key)[0])
         }
-        if not (self.coordinated and logs):
-            return await self._end_led(request)
-        others = {name: last for name, last in request.partitions.items() if name not in logs}
-        ordered, led = await asyncio.gather(
-            self.coordinated.end(request, logs, self.coordinated.logs(marked).values()),
-            self._end_led(replace(request, partitions=others)),
+        if not (self.coordinated and coordinated_logs):
+            return await self._end_in_led_partitions(request)
+        led_partitions = {
+            name: last_ended
+            for name, last_ended in request.partitions.items()
+            if name not in coordinated_logs
+        }
+        coordinated_results, led_results = await asyncio.gather(
+            self.coordinated.end(request, coordinated_logs, self.coordinated.logs(marked).values()),
+            self._end_in_led_partitions(replace(request, partitions=led_partitions)),
         )
-        return ordered | led
+        return coordinated_results | led_results
 
-    async def _end_led(self, request: MarkerRequest) -> dict[PartitionName, MarkerResult]:
+    async def _end_in_led_partitions(
+        self, request: MarkerRequest
+    ) -> dict[PartitionName, MarkerResult]:
+        """Appends the marker to the request's partitions as their leader, and returns their results.
+
+        It first restores the marker of an earlier transaction if a log has lost it, and finally
+        waits until the new markers are replicated.
+        """
         batch = self._batch(request.producer, request.commit, request.coordinator_epoch)
         codes: dict[PartitionName, ErrorCode] = {}
         ended: dict[PartitionName, Ended] = {}
-        commits = PendingCommits(_REPLICATION_TIMEOUT_S)
-        for name, last in request.partitions.items():
+        replication = PendingCommits(_REPLICATION_TIMEOUT_S)
+        for name, last_ended in request.partitions.items():
             partition = self._partitions.leader(*name)
             if isinstance(partition, ErrorCode):
                 codes[name] = partition
@@ -167,44 +203,53 @@ class MarkerWriter:
             if not request.is_for(name[0], partition.topic_id_partition.topic_id):
                 codes[name] = ErrorCode.unknown_topic_or_partition
                 continue
-            epoch = partition.leader_epoch
+            leader_epoch = partition.leader_epoch
             try:
-                await self.restore(partition, request.producer.producer_id, last)
-                offset, ended[name] = await self._append(partition, epoch, batch, request, last)
+                await self.restore(partition, request.producer.producer_id, last_ended)
+                offset, ended[name] = await self._append(
+                    partition, leader_epoch, batch, request, last_ended
+                )
             except AquiferError as error:
                 codes[name] = error_code_of(error)
             else:
-                commits.add(partition, offset, epoch, partial(codes.__setitem__, name))
-        await commits.wait()
+                replication.add(partition, offset, leader_epoch, partial(codes.__setitem__, name))
+        await replication.wait()
         return {
             name: MarkerResult(code, None if code else ended[name]) for name, code in codes.items()
         }
 
     async def restore(self, partition: Partition, producer_id: int, last: Ended | None) -> bool:
-        """Appends the lost marker of the producer's open transaction if its outcome is known; returns whether it was.
+        """Appends the lost marker of the producer's open transaction, if the outcome is known.
 
-        A tail of a coordinated partition cannot tell a lost marker from one that it has yet to receive.
+        Returns True if the outcome is known, so that this call or a concurrent marker has ended the
+        transaction. Returns False for a coordinated partition, whose followed log cannot tell a
+        lost marker from one that it has yet to receive.
+
+        Args:
+            last: The producer's last completed transaction in this partition, if the transaction
+                coordinator knows it.
 
         Raises:
-            AquiferError: See `Replica.append`.
+            AquiferError: `Replica.append` failed.
         """
         log = partition.log
-        entry, fate = log.producer(producer_id), fate_of(log, producer_id, last=last)
-        if entry is None or fate not in _DECIDED or not isinstance(partition, Replica):
+        producer_entry, fate = log.producer(producer_id), fate_of(log, producer_id, last=last)
+        if producer_entry is None or fate not in _DECIDED or not isinstance(partition, Replica):
             return False
-        start, commit = open_position(log, producer_id), fate is Fate.COMMITTED
+        open_start, commit = open_position(log, producer_id), fate is Fate.COMMITTED
 
         def before_write() -> None:
-            if open_position(log, producer_id) != start:
+            if open_position(log, producer_id) != open_start:
                 raise _AlreadyEndedError
-            self._trip_guards(partition, producer_id)
+            self._set_guard_events(partition, producer_id)
 
-        # These epochs fence no writer.
-        producer = ProducerIdentity(producer_id, entry.epoch)
-        start_offset = entry.txn_first_offset
+        # The marker repeats the producer epoch and coordinator epoch that the log already has, so
+        # it fences no writer.
+        producer = ProducerIdentity(producer_id, producer_entry.epoch)
+        start_offset = producer_entry.txn_first_offset
         with suppress(_AlreadyEndedError):
             await partition.append(
-                self._batch(producer, commit, max(entry.coordinator_epoch, 0)),
+                self._batch(producer, commit, max(producer_entry.coordinator_epoch, 0)),
                 leader_epoch=partition.leader_epoch,
                 require_min_isr=True,
                 origin=AppendOrigin.COORDINATOR,
@@ -227,19 +272,29 @@ class MarkerWriter:
         request: MarkerRequest,
         last: Ended | None,
     ) -> tuple[int, Ended]:
-        """Appends a marker. Returns its offset, and the transaction that it ended."""
+        """Appends a marker, and returns its offset and the transaction that it ended.
+
+        If the producer has no open transaction, the returned `Ended` has the marker's own position
+        and no outcome.
+
+        Args:
+            last: The producer's last completed transaction in this partition, if it is known.
+
+        Raises:
+            InvalidProducerEpochError: The open transaction is an earlier one than the request's.
+        """
         log, producer_id = partition.log, batch.producer_id
-        start: Position | None = None
+        open_start: Position | None = None
 
         def before_write() -> None:
-            nonlocal start
-            start = open_position(log, producer_id)
+            nonlocal open_start
+            open_start = open_position(log, producer_id)
             fate = fate_of(log, producer_id, current_epoch=request.batch_epoch, last=last)
             if fate is not Fate.CURRENT:
                 raise InvalidProducerEpochError(
                     f"the open transaction of producer {producer_id} is older than the marker's"
                 )
-            self._trip_guards(partition, producer_id)
+            self._set_guard_events(partition, producer_id)
 
         info = await partition.append(
             batch,
@@ -248,13 +303,14 @@ class MarkerWriter:
             origin=AppendOrigin.COORDINATOR,
             before_write=before_write,
         )
-        if start is None:
+        if open_start is None:
             return info.last_offset, Ended(Position(leader_epoch, info.last_offset), None)
-        return info.last_offset, Ended(start, request.commit)
+        return info.last_offset, Ended(open_start, request.commit)
 
     def _batch(
         self, producer: ProducerIdentity, commit: bool, coordinator_epoch: int
     ) -> RecordBatch:
+        """Returns a control batch with a commit or abort marker."""
         kind = ControlRecordType.COMMIT if commit else ControlRecordType.ABORT
         return RecordBatch(
             encode_end_txn_batch(
@@ -266,7 +322,7 @@ class MarkerWriter:
             )
         )
 
-    def _trip_guards(self, partition: Partition, producer_id: int) -> None:
+    def _set_guard_events(self, partition: Partition, producer_id: int) -> None:
         for ended in self._guards.get((partition, producer_id), ()):
             ended.set()
 
@@ -285,11 +341,15 @@ class MarkerSender:
     async def send(
         self, state: Transaction, partitions: Collection[TopicIdPartition]
     ) -> tuple[dict[TopicIdPartition, ErrorCode], dict[TopicIdPartition, Ended | Missed]]:
-        """Sends the markers once, and returns the partitions to retry, and where the transaction is in the others.
+        """Makes one attempt to send a transaction's markers to the given partitions.
 
-        NETWORK_EXCEPTION means that there was no response.
+        Returns:
+            Two mappings. The first has the error code of each partition to retry; NETWORK_EXCEPTION
+                means that there was no response. The second has, for the other partitions, where
+                the transaction is in the log if the broker reported that, or a `Missed` if the
+                topic is deleted.
         """
-        marked = [
+        already_marked = [
             (partition.topic, partition.partition)
             for partition in state.partitions.difference(partitions)
             if self._view.topic_by_id(partition.topic_id)
@@ -303,6 +363,7 @@ class MarkerSender:
                 broker_id = kind_of(topic.configs).marker_broker(info, self._node_id)
                 by_leader.setdefault(broker_id, []).append(partition)
             elif self._view.version >= state.cluster_version:
+                # The view is at least as new as the transaction's partitions, so it is not behind.
                 deleted.append(partition)
             else:
                 by_leader.setdefault(NO_LEADER, []).append(partition)
@@ -310,22 +371,26 @@ class MarkerSender:
         last_ended = LastEnded(state.last_ended)
         responses = await asyncio.gather(
             *(
-                self._write(state, last_ended, leader, led, marked)
-                for leader, led in by_leader.items()
+                self._write(state, last_ended, leader, leader_partitions, already_marked)
+                for leader, leader_partitions in by_leader.items()
             )
         )
         ended: dict[TopicIdPartition, Ended | Missed] = {}
-        for led, results in zip(by_leader.values(), responses, strict=True):
-            for partition in led:
+        for leader_partitions, results in zip(by_leader.values(), responses, strict=True):
+            for partition in leader_partitions:
                 result = results.get((partition.topic, partition.partition), _NO_RESPONSE)
-                if result.code not in _FINAL:
+                if result.code not in _NOT_RETRIED:
                     failed[partition] = result.code
                 elif result.ended is not None:
                     ended[partition] = result.ended
         if deleted and self._local.coordinated:
-            kept = await self._local.coordinated.end_in_deleted(_request(state, {}), deleted)
+            trash_results = await self._local.coordinated.end_in_deleted(
+                _request(state, {}), deleted
+            )
             failed |= {
-                tip: result.code for tip, result in kept.items() if result.code not in _FINAL
+                tip: result.code
+                for tip, result in trash_results.items()
+                if result.code not in _NOT_RETRIED
             }
         missed = Missed(
             state.marker_producer._replace(epoch=state.batch_epoch),
@@ -341,9 +406,14 @@ class MarkerSender:
         partitions: list[TopicIdPartition],
         marked: Iterable[PartitionName],
     ) -> dict[PartitionName, MarkerResult]:
-        last = {(tip.topic, tip.partition): last_ended.get(tip) for tip in partitions}
+        """Has one leader write the markers of its partitions, and returns the results.
+
+        The result is empty if the leader is another broker and is unavailable. `marked` has the
+        transaction's partitions that got their marker in an earlier attempt.
+        """
+        last_ended_by_name = {(tip.topic, tip.partition): last_ended.get(tip) for tip in partitions}
         topic_ids = {tip.topic: tip.topic_id for tip in partitions}
-        request = replace(_request(state, last), topic_ids=topic_ids)
+        request = replace(_request(state, last_ended_by_name), topic_ids=topic_ids)
         if leader == self._node_id:
             return await self._local.end(request, marked)
         payload = encode_request(request)
@@ -355,7 +425,7 @@ class MarkerSender:
             return {}
 
 
-def _of_either_protocol(
+def _request_for_either_protocol(
     producer: ProducerIdentity,
     partitions: Iterable[PartitionName],
     commit: bool,
@@ -372,6 +442,7 @@ def _of_either_protocol(
 
 
 def _request(state: Transaction, partitions: Mapping[PartitionName, Ended | None]) -> MarkerRequest:
+    """Returns the request for the markers of a prepared transaction."""
     return MarkerRequest(
         producer=state.marker_producer,
         commit=state.phase is TransactionPhase.PREPARE_COMMIT,

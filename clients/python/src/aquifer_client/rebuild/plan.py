@@ -1,4 +1,11 @@
-"""Plans the metadata writes of a rebuild from the object store."""
+"""Plans the metadata writes with which a rebuild restores the segments that it finds in the object store.
+
+A segment is *stored* if its manifest is in the store; `missing_keys` names its objects that are
+not. Its *row* is its record in metadata, which *serves* the segment once the row is finished. A
+*rewrite* is the output of merging or compaction. A *late* segment arrived after an earlier rebuild
+gave its offsets to other records. A gap is a range of lost offsets, and consumers skip it once it
+is *accepted*.
+"""
 
 from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
@@ -105,14 +112,17 @@ class PlannedSegment:
     def update(
         self, state: segment_pb2.RemoteLogSegmentState.ValueType, reason: str
     ) -> segment_pb2.RemoteLogSegmentMetadataUpdate:
-        """Returns the update that finishes or retires it. It has no leader epoch, since no leader is involved."""
+        """Returns the update that moves the segment to `state`, which finishes or retires it.
+
+        The update has no leader epoch, since no leader is involved.
+        """
         stored = self.stored
         return segment_pb2.RemoteLogSegmentMetadataUpdate(
             segment_id=self.metadata.segment_id,
             event_timestamp_ms=self.metadata.event_timestamp_ms,
             custom_metadata=stored.custom_metadata if stored.HasField("custom_metadata") else None,
             state=state,
-            # Expiration looks for the successors of a replaced segment before it deletes it.
+            # This id marks a replaced segment, whose successors expiration looks for before deleting it.
             broker_id=REPLACED_BROKER_ID if state == DELETING else self.metadata.broker_id,
             reason=reason,
         )
@@ -138,22 +148,25 @@ def plan_partition(
         lineage: the leader's epochs, or empty to rely on those of the segments. With None, no segment is late.
     """
     rows = {row.segment_id.id: row for row in known}
-    kept = [row for row in known if row.state == FINISHED]
+    finished_rows = [row for row in known if row.state == FINISHED]
     if offline:
         stored_ids = {segment.metadata.segment_id.id for segment in stored}
-        kept = [row for row in kept if row.segment_id.id in stored_ids]
-    late = set() if lineage is None else late_segments(stored, kept, rows.keys(), lineage)
-    new = [
+        finished_rows = [row for row in finished_rows if row.segment_id.id in stored_ids]
+    late_ids = (
+        set() if lineage is None else late_segments(stored, finished_rows, rows.keys(), lineage)
+    )
+    # The stored segments that this rebuild could finish.
+    unfinished = [
         segment.metadata
         for segment in stored
         if (row := rows.get(segment.metadata.segment_id.id)) is None
         or (offline and row.state == STARTED)
     ]
-    new = [segment for segment in new if segment.segment_id.id not in late]
-    choice = choose_segments(stored, kept, new, accepted, offline=offline)
-    new_ids = {segment.segment_id.id for segment in new}
-    served = _Covering(row for row in kept if row.segment_id.id in choice.used)
-    copied_again = _copied_again(
+    unfinished = [segment for segment in unfinished if segment.segment_id.id not in late_ids]
+    choice = choose_segments(stored, finished_rows, unfinished, accepted, offline=offline)
+    unfinished_ids = {segment.segment_id.id for segment in unfinished}
+    served = _Covering(row for row in finished_rows if row.segment_id.id in choice.used)
+    recopied_ids = _copied_again(
         segment.metadata
         for segment in stored
         if segment.metadata.segment_id.id in choice.used and not segment.missing_keys
@@ -164,17 +177,18 @@ def plan_partition(
         metadata, segment_id = segment.metadata, segment.metadata.segment_id.id
         row = rows.get(segment_id)
         is_second_copy = (
-            segment_id in new_ids
+            segment_id in unfinished_ids
             and not metadata.HasField("rewrite")
-            and (segment_id in copied_again or served.supersedes(metadata))
+            and (segment_id in recopied_ids or served.supersedes(metadata))
         )
         offsets = [range(metadata.start_offset, metadata.end_offset + 1)]
-        if segment_id in late:
+        if segment_id in late_ids:
             action = Action.LATE
-        elif segment_id not in choice.used and segment_id in new_ids:
+        elif segment_id not in choice.used and segment_id in unfinished_ids:
             action = _action_for_unused(segment, choice, has_row=row is not None)
         elif is_second_copy and offline and without(offsets, [*accepted, *unaccepted]) == offsets:
-            # Only offline are all the others known to be stored. One that spans a gap lacks the records there.
+            # Retiring needs an offline rebuild, which alone knows that the other copies are stored.
+            # It also needs offsets without a gap, because a copy that spans a gap lacks the records there.
             action = Action.RETIRE
         elif row is not None:
             # Metadata retires a finished segment when its replacement is finished, and a running
@@ -200,9 +214,10 @@ def plan_partition(
 
 
 class _Covering:
-    """The segments that will be served, for questions in the order of start offsets.
+    """The segments that metadata will serve, arranged to tell whether one of them supersedes another segment.
 
-    Each looks only at those that overlap its start.
+    Calls to `supersedes` must come in the order of start offsets, because each call drops the
+    segments that end before its start offset.
     """
 
     def __init__(self, known: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> None:
@@ -213,7 +228,7 @@ class _Covering:
         self._begun.append(segment)
 
     def supersedes(self, segment: segment_pb2.RemoteLogSegmentMetadata) -> bool:
-        """Whether one of them has all offsets of a segment, in the same leader epochs."""
+        """Returns whether one served segment has all offsets of `segment`, in the same leader epochs."""
         start = segment.start_offset
         while self._later and self._later[0].start_offset <= start:
             self._begun.append(self._later.popleft())
@@ -224,6 +239,11 @@ class _Covering:
 def _action_for_unused(
     stored: segment_pb2.StoredSegment, choice: Choice, *, has_row: bool
 ) -> Action:
+    """Returns the action for a stored segment that `choice` does not use.
+
+    Unless it is awaited or held, the segment is redundant. It is skipped if it is a broker's
+    incomplete copy without a row, and otherwise retired.
+    """
     segment_id = stored.metadata.segment_id.id
     if segment_id in choice.awaited:
         return Action.AWAIT
@@ -234,6 +254,7 @@ def _action_for_unused(
 
 
 def _longest_first(stored: segment_pb2.StoredSegment) -> tuple[int, int, int, str]:
+    """Returns a sort key: by start offset, then the longest segment first, then the newest."""
     metadata = stored.metadata
     return (
         metadata.start_offset,
@@ -246,6 +267,7 @@ def _longest_first(stored: segment_pb2.StoredSegment) -> tuple[int, int, int, st
 def _action_for_known(
     row: segment_pb2.RemoteLogSegmentMetadata, now_ms: int, offline: bool
 ) -> Action:
+    """Returns FINISH for a row whose copy was started and then abandoned, and KNOWN for any other row."""
     is_old = row.event_timestamp_ms < now_ms - ABANDONED_AFTER_MS
     # A running manager rolls back the output of a rewrite, whose inputs are still there.
     is_abandoned = offline or (is_old and not row.HasField("rewrite"))
@@ -253,14 +275,14 @@ def _action_for_known(
 
 
 def _copied_again(segments: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> set[str]:
-    """Returns the ids of the segments whose offsets were all copied again later, in the same leader
-    epochs.
+    """Returns the ids of the segments whose offsets were all copied again later, in the same leader epochs.
 
-    A conversion replaces a former leader's segments in this way, because they may have a value
-    whose tombstone the leader has dropped.
+    A conversion to a coordinated topic replaces a former leader's segments in this way, because
+    they may have a value whose tombstone the current leader has dropped.
     """
     later: defaultdict[int, Sequence[range]] = defaultdict(list)
     covered = set()
+    # The newest copy comes first, so `later` has the offsets of all newer copies by leader epoch.
     for segment in sorted(segments, key=lambda copy: (-copy.event_timestamp_ms, -copy.end_offset)):
         starts = _lineage(segment.segment_leader_epochs, segment.start_offset, segment.end_offset)
         bounds = pairwise([*starts.values(), segment.end_offset + 1])
@@ -274,6 +296,7 @@ def _copied_again(segments: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> s
 def _supersedes(
     other: segment_pb2.RemoteLogSegmentMetadata, metadata: segment_pb2.RemoteLogSegmentMetadata
 ) -> bool:
+    """Returns whether `other` has all offsets of the segment `metadata`, in the same leader epochs."""
     start, end = metadata.start_offset, metadata.end_offset
     if not other.start_offset <= start <= end <= other.end_offset:
         return False
@@ -283,7 +306,10 @@ def _supersedes(
 
 
 def _lineage(epochs: Mapping[int, int], start: int, end: int) -> dict[int, int]:
-    """Leader epochs of a range of offsets, each with its first offset in the range."""
+    """Returns the leader epochs of the offsets from `start` to `end` inclusive, each with its first offset there.
+
+    `epochs` has the start offset of each epoch.
+    """
     ordered = sorted(epochs.items())
     ends = [first - 1 for _, first in ordered[1:]] + [end]
     return {
@@ -294,7 +320,7 @@ def _lineage(epochs: Mapping[int, int], start: int, end: int) -> dict[int, int]:
 
 
 def find_gaps(planned: Sequence[PlannedSegment]) -> Sequence[range]:
-    """The offsets from a partition's first stored segment to its last that cannot be read from any."""
+    """Returns the offsets between a partition's first and last stored segment that no segment can serve."""
     whole = range(planned[0].offsets.start, max(segment.offsets.stop for segment in planned))
     return merged(
         [*without([whole], (segment.offsets for segment in planned)), *find_losses(planned)]

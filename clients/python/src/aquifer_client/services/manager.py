@@ -139,7 +139,7 @@ class ManagerServiceClient(ServiceClient):
             local_log_start_offset=read.local_log_start_offset,
         ) as responses:
             async for response in responses:
-                # The decoder returns the bytes of a large message directly, without a protobuf object.
+                # The decoder returns the bytes of a data message directly, without a protobuf object.
                 if isinstance(response, memoryview):
                     yield response
                 elif response.WhichOneof("message") == "plan":

@@ -224,8 +224,8 @@ class MetadataServiceClient(MetadataRpcs):
     ) -> RestoreClusterResponse:
         """Restores the cluster's metadata with one streamed call, and returns the response.
 
-        The stream has the `options` first, and then `parts`: the pieces of a cluster manifest and
-        the hand-overs.
+        The stream has the `options` first, and then `parts`: the pieces of a cluster manifest, and
+        the hand-overs, which record where converted topics' logs begin in the journal.
         """
 
         async def requests() -> AsyncIterator[RestoreClusterRequest]:
@@ -308,7 +308,11 @@ class MetadataServiceClient(MetadataRpcs):
     async def accept_gaps(
         self, topic_id: str, gaps: Sequence[Gap], moved_partitions: Sequence[int] = ()
     ) -> None:
-        """Lets consumers skip lost offsets, after accepting the moved bounds of `moved_partitions`."""
+        """Accepts gaps in a topic as lost, which lets consumers skip their offsets.
+
+        For `moved_partitions`, it first accepts the losses in their recorded bounds, without
+        recording those as gaps.
+        """
         if moved_partitions:
             await self._accept_gaps(topic_id=topic_id, moved_partitions=moved_partitions)
         for page in batched(gaps, _GAPS_PER_REQUEST, strict=False):
