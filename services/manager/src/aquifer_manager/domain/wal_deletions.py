@@ -1,4 +1,7 @@
-"""Sends deletions of WAL files or mirror objects to the store, and tracks the objects that it keeps."""
+"""Deletes WAL files or mirror objects in batches, and tracks those that the store fails to delete.
+
+A *pass* is one attempt to delete all objects that are no longer needed.
+"""
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -40,14 +43,18 @@ class Deletions[N: Hashable]:
 
     def findings(self) -> list[Finding]:
         """Returns a finding if objects have resisted deletion for several passes."""
-        latest = self._passes - _REPORTED_AFTER_PASSES
-        kept = [failure for failure in self._failed.values() if failure.first_pass <= latest]
-        if not kept:
+        latest_reported_pass = self._passes - _REPORTED_AFTER_PASSES
+        persistent = [
+            failure
+            for failure in self._failed.values()
+            if failure.first_pass <= latest_reported_pass
+        ]
+        if not persistent:
             return []
         return [
             FindingCode.WAL_FILES_UNDELETABLE.found(
                 "WAL files",
-                f"{len(kept)} of the {self._kind} cannot be deleted: {kept[0].cause}",
+                f"{len(persistent)} of the {self._kind} cannot be deleted: {persistent[0].cause}",
                 "remove the lock, lease, snapshot or policy that keeps them. The manager keeps trying",
             )
         ]
@@ -57,38 +64,44 @@ class Deletions[N: Hashable]:
         self._failed.clear()
 
     async def run(self, names: Sequence[N], delete: Delete[N]) -> None:
-        """Makes one pass over all objects that should go.
+        """Makes one pass, which deletes the objects in `names` and forgets the failures of all others.
 
-        Objects that failed before come last, until a batch of them fails entirely. A bucket that locks every
-        object therefore costs one more request per pass, however many it holds.
+        Objects that have not failed before go first, in concurrent requests. Earlier failures are
+        then retried, until a whole batch of them fails again. A bucket that locks every object
+        therefore costs one more request per pass, however many objects it holds.
 
         Raises:
             AquiferError: A whole request failed. The pass ends early.
         """
         self._passes += 1
-        wanted = set(names)
-        self._failed = {name: failure for name, failure in self._failed.items() if name in wanted}
-        again = list(self._failed)
-        new = iter(_batches([name for name in names if name not in self._failed]))
+        to_delete = set(names)
+        self._failed = {
+            name: failure for name, failure in self._failed.items() if name in to_delete
+        }
+        failed_before = list(self._failed)
+        new_batches = iter(_batches([name for name in names if name not in self._failed]))
 
         async def send_new() -> None:
-            for batch in new:
+            # The senders share one iterator, so each batch is sent once.
+            for batch in new_batches:
                 await self._send(batch, delete)
 
         await gather_all(send_new() for _ in range(_REQUESTS_AT_ONCE))
-        for batch in _batches(again):
+        for batch in _batches(failed_before):
             if not await self._send(batch, delete):
                 return
 
     async def _send(self, batch: Sequence[N], delete: Delete[N]) -> int:
         """Deletes one batch, notes the failures, and returns how many objects were deleted."""
         causes = await delete(batch)
-        if new := [cause for name, cause in causes.items() if name not in self._failed]:
-            logger.warning("wal_deletion_failed", kind=self._kind, objects=len(new), error=new[0])
+        if new_causes := [cause for name, cause in causes.items() if name not in self._failed]:
+            logger.warning(
+                "wal_deletion_failed", kind=self._kind, objects=len(new_causes), error=new_causes[0]
+            )
         for name in batch:
-            known = self._failed.pop(name, None)
+            earlier_failure = self._failed.pop(name, None)
             if name in causes:
-                first_pass = known.first_pass if known else self._passes
+                first_pass = earlier_failure.first_pass if earlier_failure else self._passes
                 self._failed[name] = _Failure(first_pass, causes[name])
         return len(batch) - len(causes)
 

@@ -24,7 +24,7 @@ from aquifer_manager.servicer.explanations import explanation_to_pb
 
 Context = grpc.aio.ServicerContext[Any, Any]
 
-_DATA: Final = pb.FetchResponse.DATA_FIELD_NUMBER
+_DATA_FIELD_NUMBER: Final = pb.FetchResponse.DATA_FIELD_NUMBER
 _SHARE_FOR_RETRIES: Final = 0.8
 
 
@@ -115,14 +115,15 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def Fetch(
         self, request: pb.FetchRequest, context: Context
     ) -> AsyncIterator[pb.FetchResponse]:
-        wanted = messages.fetch_request_from_pb(request)
-        pieces = self._fetches.fetch(wanted, self._time_left_s(context))
+        """Streams a cold read: its plan, and the records in messages of their own."""
+        fetch_request = messages.fetch_request_from_pb(request)
+        pieces = self._fetches.fetch(fetch_request, self._time_left_s(context))
         async with aclosing(pieces):
             async for piece in pieces:
                 if isinstance(piece, FetchPlan):
                     yield pb.FetchResponse(plan=fetch_plan_to_pb(piece))
                 else:
-                    for message in encoded_data(pb.FetchResponse, _DATA, piece):
+                    for message in encoded_data(pb.FetchResponse, _DATA_FIELD_NUMBER, piece):
                         yield message
 
     async def PlanFetch(
@@ -187,6 +188,11 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def ListPartitions(
         self, request: pb.ListPartitionsRequest, context: Context
     ) -> AsyncIterator[pb.ListPartitionsResponse]:
+        """Streams the states of partitions in pages.
+
+        A `brief` request gets the full state only of partitions with a pause, copy lag or a failing
+        task. The others are listed first, in short form, as up to date.
+        """
         if request.brief:
             up_to_date, views = self._manager.list_briefly(request.topic)
             for response in messages.up_to_date_pages(up_to_date):
@@ -206,6 +212,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
                     yield pb.WatchPartitionsResponse(partitions=page)
 
     async def RunTask(self, request: pb.RunTaskRequest, context: Context) -> pb.RunTaskResponse:
+        """Runs a task or a scrub now, and returns as many of its actions as fit in one response."""
         tip, kind = messages.tip_of(request), messages.task_type_from_pb(request.type)
         if kind is TaskType.SCRUB:
             deep, heal = messages.scrub_options_from_pb(request)

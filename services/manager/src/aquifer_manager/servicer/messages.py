@@ -95,10 +95,10 @@ def task_type_from_pb(number: int) -> TaskType:
 
 
 def scrub_options_from_pb(request: pb.RunTaskRequest) -> tuple[bool, bool]:
-    """Whether a scrub reads every byte, and whether it heals.
+    """Returns whether a scrub reads every byte, and whether it heals.
 
     Raises:
-        InvalidRequestError: healing together with a dry run.
+        InvalidRequestError: `heal` is combined with `dry_run`, or `discard_lost` lacks `heal`.
     """
     if request.heal and request.dry_run:
         raise InvalidRequestError("heal and dry_run are mutually exclusive")
@@ -154,8 +154,9 @@ def view_pages(views: Iterable[PartitionView]) -> Iterator[list[pb.PartitionStat
 def up_to_date_pages(
     partitions: Sequence[RegisteredPartition],
 ) -> Iterator[pb.ListPartitionsResponse]:
-    """Yields the up-to-date partitions in large messages, because on a busy manager each message
-    waits for a turn of the event loop.
+    """Yields the partitions without a pause, copy lag or failing task, in short form.
+
+    The messages are large, because on a busy manager each one waits for a turn of the event loop.
     """
     for start in range(0, len(partitions), _UP_TO_DATE_PER_MESSAGE):
         page = pb.ListPartitionsResponse()
@@ -173,7 +174,7 @@ def _task_to_pb(task: TaskState) -> pb.TaskState:
     return pb.TaskState(
         type=pb.TaskType.ValueType(task.key.type.value),
         running=task.running,
-        next_run_in_ms=max(task.next_run_in_ms, 0),
+        next_run_in_ms=max(task.next_run_in_ms, 0),  # -1 (running or paused) is sent as 0
         since_success_ms=task.since_success_ms,
         consecutive_failures=task.consecutive_failures,
         last_error_reason=task.last_error_reason,

@@ -1,5 +1,7 @@
-"""Checks around every statement of the in-process plugin that the database has lost no commits, as
-the service does around every RPC.
+"""Checks around every statement of the in-process plugin that the database has lost no commits.
+
+The metadata service does the same around every RPC. A *database position* is a point in the
+database's history. A database that lacks a position which was seen before has lost commits.
 """
 
 from collections.abc import Awaitable, Callable
@@ -19,17 +21,25 @@ class EmbeddedGuard:
         self._witness = witness
 
     async def __call__[T](self, run: Callable[[], Awaitable[T]], *, is_change: bool) -> T:
+        """Returns the result of `run`, unless the database has lost commits before or during it.
+
+        After a change, this waits until the detector's position includes that change. The witness
+        then remembers the position.
+
+        Raises:
+            RemoteStorageUnavailableError: The database lacks commits (DATABASE_OUTDATED).
+        """
         detector, witness = self._detector, self._witness
         await detector.admit(witness.position if witness else None, "this process")
-        mark = detector.mark
+        moment_before = detector.mark
         try:
             result = await run()
         except AquiferError as error:
-            # An error such as NOT_FOUND also describes the database's contents.
+            # An error such as NOT_FOUND describes the database's contents, so it is checked too.
             if not isinstance(error, UnavailableError):
                 await detector.cover_read()
             raise
-        await (detector.cover_change(mark) if is_change else detector.cover_read())
+        await (detector.cover_change(moment_before) if is_change else detector.cover_read())
         if witness and detector.position is not None:
             await witness.observe(str(detector.position))
         return result

@@ -31,7 +31,7 @@ from aquifer_metadata.adapters.postgres.remote_log.ownership import SqlSegmentOw
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
 from aquifer_metadata.domain.rollback import RollbackDetector
 
-_NUMBERS = {
+_FIELDS_BY_NUMERIC_PROPERTY = {
     "pool.size": "pool_size",
     "statement.timeout.ms": "statement_timeout_ms",
     "lock.timeout.ms": "lock_timeout_ms",
@@ -96,38 +96,38 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
     async def add_remote_log_segment_metadata(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
     ) -> None:
-        """See `RemoteLogMetadataManager`; rejected while the cluster uses the metadata topic."""
+        """Records a new segment, unless the cluster keeps segment metadata in the metadata topic."""
         await self._ownership.check([metadata.topic_id_partition], write=True)
         await super().add_remote_log_segment_metadata(metadata, leader_epoch=leader_epoch)
 
     async def update_remote_log_segment_metadata(
         self, update: RemoteLogSegmentMetadataUpdate, *, leader_epoch: int | None = None
     ) -> None:
-        """See `RemoteLogMetadataManager`; rejected while the cluster uses the metadata topic."""
+        """Updates a segment, unless the cluster keeps segment metadata in the metadata topic."""
         await self._ownership.check([update.segment_id.topic_id_partition], write=True)
         await super().update_remote_log_segment_metadata(update, leader_epoch=leader_epoch)
 
     async def record_deletions(
         self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
     ) -> bool:
-        """See `RemoteLogMetadataManager`; rejected while the cluster uses the metadata topic."""
+        """Records a deletion step of many segments; refused while the metadata topic is in use."""
         await self._ownership.check([topic_id_partition], write=True)
         return await super().record_deletions(topic_id_partition, ids, step)
 
     async def put_remote_partition_delete_metadata(
         self, metadata: RemotePartitionDeleteMetadata
     ) -> None:
-        """See `RemoteLogMetadataManager`; rejected while the cluster uses the metadata topic."""
+        """Records a step of a partition's deletion; refused while the metadata topic is in use."""
         await self._ownership.check([metadata.topic_id_partition], write=True)
         await super().put_remote_partition_delete_metadata(metadata)
 
     async def segment_history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
-        """See `RemoteLogMetadataManager`. A scrub deletes on this evidence, so it is guarded like a write."""
+        """Returns a segment's events. A scrub deletes on this evidence, so it is guarded like a write."""
         await self._ownership.check([segment_id.topic_id_partition], write=False)
         return await super().segment_history(segment_id)
 
     def __getattr__(self, name: str) -> NoReturn:
-        """Attributes exist once configured."""
+        """Explains that the plugin is not configured, since `configure` sets most attributes."""
         if name.startswith("__"):
             raise AttributeError(name)
         raise InvalidConfigurationError("not configured yet; call configure first")
@@ -138,14 +138,17 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
 
 
 def _options(configs: Mapping[str, str]) -> tuple[DatabaseOptions, bool]:
+    """Parses the plugin's properties, and returns the database options and `auto.migrate`."""
     properties = Properties(configs)
-    properties.refuse_unknown(("dsn", "auto.migrate", "pooling", *_NUMBERS))
+    properties.refuse_unknown(("dsn", "auto.migrate", "pooling", *_FIELDS_BY_NUMERIC_PROPERTY))
     if not configs.get("dsn"):
         raise refused(
             "dsn", "dsn is missing; set it to postgresql://user:password@host:port/database"
         )
     numbers: dict[str, Any] = {
-        field: properties.positive(key, 0) for key, field in _NUMBERS.items() if key in configs
+        field: properties.positive(key, 0)
+        for key, field in _FIELDS_BY_NUMERIC_PROPERTY.items()
+        if key in configs
     }
     auto_migrate = properties.boolean("auto.migrate", True)
     pooling = cast(Pooling, configs.get("pooling", "auto"))

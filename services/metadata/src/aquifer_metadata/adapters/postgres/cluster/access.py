@@ -1,6 +1,9 @@
-"""ACLs, SCRAM credentials and client quotas.
+"""Stores ACLs, SCRAM credentials and client quotas.
 
-A change also raises the cluster's version, which prompts brokers to sync.
+ACLs and credentials share the *access version*, and quotas have their own version. A change also
+raises the cluster's version, which prompts brokers to sync. If a broker has seen a higher access
+version than the database has, the database has lost changes, and the stored state is marked as
+*suspended* until an operator confirms it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -69,6 +72,11 @@ class SqlAccessStore:
         self._signal = signal
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
+        """Returns all ACLs and credentials, or None if the caller has `cached` the current version.
+
+        A `seen_version` above the database's first marks the stored state as suspended.
+        """
+
         async def suspend(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             await advance_access(connection, suspended=True, above=seen_version)
@@ -83,6 +91,10 @@ class SqlAccessStore:
         return await self._database.snapshot(_state)
 
     async def alter(self, change: AccessChange) -> None:
+        """Adds and removes ACLs and credentials in one transaction.
+
+        An added credential replaces the one with the same name and mechanism.
+        """
         for entry in (*change.added_acls, *change.removed_acls):
             entry.validate()
         for credential in change.added_credentials:
@@ -108,7 +120,8 @@ class SqlAccessStore:
             await advance_access(connection)
             await changes.finish(force=True)
 
-        if any(getattr(change, name) for name in AccessChange.__slots__):
+        changes_anything = any(getattr(change, name) for name in AccessChange.__slots__)
+        if changes_anything:
             await self._database.write(work)
             self._signal.changed(CLUSTER)
 
@@ -141,6 +154,8 @@ class SqlAccessStore:
         return await self._database.read(work)
 
     async def confirm(self) -> None:
+        """Ends a suspension. Raises `PreconditionError` if the database must be rebuilt first."""
+
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             if await connection.scalar(select(cluster_recovery.c.outdated)):
@@ -158,8 +173,10 @@ class SqlAccessStore:
 async def advance_access(
     connection: AsyncConnection, *, suspended: bool | None = None, above: int = 0
 ) -> None:
-    """Raises the version of ACLs and credentials to at least the current time, so that a restored
-    database does not reuse one.
+    """Raises the access version above `above` and the current time in microseconds.
+
+    Using the time keeps a restored database from reusing a version. `suspended` sets or ends the
+    suspension; None leaves it as it is.
     """
     await connection.execute(
         update(cluster).values(
@@ -170,7 +187,7 @@ async def advance_access(
 
 
 async def change_quotas(connection: AsyncConnection, changes: QuotaChanges) -> None:
-    """Stores valid changes of quotas. Call it under the cluster's lock."""
+    """Stores validated changes of quotas, in which None removes a quota. Needs the cluster's lock."""
     names = client_quota.columns.keys()
     rows = [
         dict(zip(names, (*_quota_row_key(key), bytes_per_s), strict=True))
@@ -184,7 +201,8 @@ async def change_quotas(connection: AsyncConnection, changes: QuotaChanges) -> N
 async def advance_quotas(connection: AsyncConnection) -> None:
     """Raises the version of the quotas.
 
-    It is separate, because raising that of the ACLs could hide a rollback of the ACLs.
+    Quotas have their own version, because raising the access version for them could hide a rollback
+    of the ACLs.
     """
     version = func.greatest(cluster.c.quota_version, _NOW_MICROS) + 1
     await connection.execute(update(cluster).values(quota_version=version))
@@ -196,7 +214,11 @@ async def apply_rows(
     removed_keys: Sequence[Sequence[object]],
     added_rows: Sequence[Mapping[str, Any]],
 ) -> None:
-    """Removes and adds ACLs, credentials or quotas. Raises `InvalidRequestError` if there are then too many."""
+    """Deletes rows of ACLs, credentials or quotas by primary key, and then inserts `added_rows`.
+
+    Raises:
+        InvalidRequestError: The table exceeds one of its `_LIMITS` after the insertion.
+    """
     if removed_keys:
         names = [column.name for column in table.primary_key]
         await connection.execute(

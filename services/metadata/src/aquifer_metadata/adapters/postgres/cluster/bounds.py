@@ -1,6 +1,10 @@
-"""The last known bounds of each log. A partition without a row has the default `KnownBounds`, in version 0.
+"""Stores the last known bounds (start and end offset) of each log, for the audit.
 
-Statements that change several rows take them in key order.
+The audit records a *loss* if a log's start has risen or its end has fallen without a known reason.
+Each row has a version, so that an update from stale bounds is ignored. A partition without a row
+has the default `KnownBounds`, in version 0.
+
+Statements that change several rows lock them in key order.
 """
 
 import json
@@ -116,7 +120,10 @@ async def list_bounds(
     after: StoredBounds | None,
     topic_ids: Sequence[uuid.UUID] = (),
 ) -> list[StoredBounds]:
-    """Returns the page of bounds that follows `after`, for one topic, for those in `topic_ids`, or for all."""
+    """Returns up to `PAGE` bounds in key order, starting behind `after` (None for the first page).
+
+    A non-empty `topic` or `topic_ids` restricts the listing to those topics.
+    """
     values = {
         "topic": topic,
         "topic_ids": list(topic_ids),
@@ -130,8 +137,9 @@ async def list_bounds(
 async def record_bounds(
     connection: AsyncConnection, bounds: Sequence[StoredBounds]
 ) -> list[StoredBounds]:
-    """Replaces the bounds whose version is still current, and returns those of the given partitions
-    that have losses.
+    """Stores each of the bounds whose row is still at the version that the caller has read.
+
+    Returns the stored bounds of those of the given partitions that have losses.
     """
     rows = _given(
         [
@@ -172,11 +180,11 @@ async def accept_losses(
         .order_by(columns.partition)
         .with_for_update()
     )
-    stored = map(_stored, await Query(_BoundsRow, query).rows(connection))
+    with_losses = map(_stored, await Query(_BoundsRow, query).rows(connection))
     accepted = [
-        reported._replace(known=reported.known.accepted())
-        for reported in stored
-        if reported.partition in partitions
+        bounds._replace(known=bounds.known.accepted())
+        for bounds in with_losses
+        if bounds.partition in partitions
     ]
     await record_bounds(connection, accepted)
 
@@ -187,7 +195,7 @@ async def begin_bounds(connection: AsyncConnection, topic_ids: Sequence[uuid.UUI
 
 
 async def give_up_remote_part(connection: AsyncConnection, topic_id: uuid.UUID) -> None:
-    """Lets the starts of a topic rise, because its owner has disabled tiering."""
+    """Lets a topic's log starts rise past its remote segments, because tiering was disabled."""
     await connection.execute(_GIVE_UP_REMOTE, {"topic_id": topic_id})
 
 
