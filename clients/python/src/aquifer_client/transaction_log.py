@@ -21,7 +21,7 @@ from aquifer_client.services.paging import read_pages
 
 _DEADLINE_S: Final = 5.0
 _READ_TOGETHER: Final = 100
-"""So many of the longest ids still fit into a request."""
+"""This many transactional ids fit into one request, even at their maximum length."""
 _SCAN_DEADLINE_S: Final = 30.0
 _PENDING_PAGE_SIZE: Final = 100_000
 
@@ -30,7 +30,7 @@ class GrpcTransactionLog:
     """Implements `TransactionLog` with TransactionService."""
 
     def __init__(self, channel: Channel, calls: MetadataCalls | None = None) -> None:
-        """`calls` are the queues that it shares with the process's other clients of the service."""
+        """`calls` has the call queues to share with the process's other clients of the metadata service."""
         self._calls = calls or MetadataCalls(channel)
         self._metadata = MetadataServiceClient(
             channel, deadline_s=_DEADLINE_S, limit=self._calls.singles
@@ -58,10 +58,11 @@ class GrpcTransactionLog:
         return await self._reads.answer(transactional_id)
 
     async def _get_all(self, ids: Sequence[str]) -> list[Transaction | None]:
+        """Returns the state of each id in order. A response may cover only the first ids, so it asks for the rest."""
         states: list[Transaction | None] = []
-        while left := ids[len(states) :]:
+        while remaining := ids[len(states) :]:
             response = await self._metadata.get_transaction(
-                transactional_id=left[0], further_ids=left[1:]
+                transactional_id=remaining[0], further_ids=remaining[1:]
             )
             states += map(_found, (response, *response.further))
         return states
@@ -92,6 +93,10 @@ class GrpcTransactionLog:
         offsets: Sequence[GroupOffset],
         coordination: Coordination,
     ) -> bool:
+        """Stores pending offsets, and returns False if the producer has no ongoing transaction with offsets.
+
+        The deadline grows by a second for each `PAGE_SIZE` offsets.
+        """
         request = pb.StageOffsetsRequest(
             transactional_id=transactional_id,
             producer=producer_to_pb(producer),

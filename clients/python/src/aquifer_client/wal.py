@@ -1,4 +1,8 @@
-"""Client of the storage service's WAL files."""
+"""Client of the storage service's WAL files.
+
+A WAL file is a write-ahead log object with one *section* of record batches for each of many
+diskless partitions.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Sequence
@@ -59,6 +63,11 @@ class GrpcWalStore:
                 return
 
     async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
+        """Returns `size` bytes of a file from `position` on, or raises `CorruptDataError` if they arrive damaged.
+
+        A small range comes in a single response, so it is read with a unary call instead of a
+        stream.
+        """
         request = pb.ReadWalFileRequest(
             cluster_id=self._cluster_id, name=str(file), position=position, size_bytes=size
         )
@@ -97,7 +106,7 @@ class GrpcWalStore:
         await self._storage.delete_wal_files(cluster_id=self._cluster_id, names=map(str, files))
 
     async def delete_each(self, files: Sequence[WalFileId]) -> dict[WalFileId, str]:
-        """Like `delete`, but returns the cause for each file that is left."""
+        """Deletes files without checking for references, and returns the cause of failure for each that remains."""
         response = await self._storage.delete_wal_files(
             cluster_id=self._cluster_id, names=map(str, files), allow_partial=True
         )
@@ -106,6 +115,7 @@ class GrpcWalStore:
     async def _put_in_one_message(
         self, header: pb.WalFileHeader, sections: Sequence[WalSection]
     ) -> None:
+        """Uploads a small file with one unary call, and falls back on a stream if the replica is unreachable."""
         content = b"".join([batch for section in sections for batch in section.batches])
         request = pb.PutWalFileRequest(header=header, content=content, crc32c=crc32c(content))
         put = self._storage.put_wal_file.routed_by(header.name.encode())
@@ -137,6 +147,7 @@ async def _response_of(call: Awaitable[WirePiece]) -> AsyncGenerator[WirePiece]:
 async def _put_messages(
     header: pb.WalFileHeader, sections: Sequence[WalSection]
 ) -> AsyncGenerator[pb.PutWalFileRequest]:
+    """Yields the messages of a streamed upload: the header, and then the batches as encoded pieces."""
     yield pb.PutWalFileRequest(header=header)
     position = 0
     for group in _grouped(sections):
@@ -147,14 +158,17 @@ async def _put_messages(
 
 
 def _grouped(sections: Sequence[WalSection]) -> list[list[Buffer]]:
-    """Groups batches by message, so that the whole file is never copied at once."""
+    """Groups the batches, in order, into groups of up to `MAX_DATA_BYTES`; a larger batch is alone in its group.
+
+    Only one group is joined at a time, so the whole file is never copied at once.
+    """
     groups: list[list[Buffer]] = []
-    room = 0
+    remaining_bytes = 0
     for section in sections:
         for batch in section.batches:
-            if not groups or len(batch) > room:
+            if not groups or len(batch) > remaining_bytes:
                 groups.append([])
-                room = MAX_DATA_BYTES
+                remaining_bytes = MAX_DATA_BYTES
             groups[-1].append(batch)
-            room -= len(batch)
+            remaining_bytes -= len(batch)
     return groups

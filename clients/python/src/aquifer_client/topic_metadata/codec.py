@@ -19,6 +19,7 @@ _SEGMENT: Final = 0
 _UPDATE: Final = 1
 _PARTITION_DELETE: Final = 2
 _TXN_INDEX_EMPTY_TAG: Final = 0
+_DELETE_PARTITION_FINISHED: Final = 2
 _STATES: Final = (
     segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED,
     segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED,
@@ -28,7 +29,7 @@ _STATES: Final = (
 
 
 class _Reader:
-    """Cursor over a message for kio's readers."""
+    """A cursor over a message. Calling it with one of kio's readers returns the next value and advances."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -120,6 +121,7 @@ def _read_state(reader: _Reader) -> State:
 
 
 def _read_segment(reader: _Reader) -> Segment:
+    """Reads a segment's metadata. The arguments below are in the order of the fields on the wire."""
     segment = Segment(
         segment_id=_read_id(reader),
         start_offset=reader(readers.read_int64),
@@ -127,6 +129,7 @@ def _read_segment(reader: _Reader) -> Segment:
         broker_id=reader(readers.read_int32),
         max_timestamp_ms=reader(readers.read_int64),
         event_timestamp_ms=reader(readers.read_int64),
+        # A compact array stores its length plus one.
         segment_leader_epochs=dict(
             _read_epoch(reader) for _ in range(reader(readers.read_unsigned_varint) - 1)
         ),
@@ -157,15 +160,17 @@ def _read_partition_delete(reader: _Reader) -> PartitionDelete:
     state = reader(readers.read_int8)
     reader.tagged_fields()
     return PartitionDelete(
-        topic_id=partition.topic_id, partition=partition.partition, finished=state == 2
+        topic_id=partition.topic_id,
+        partition=partition.partition,
+        finished=state == _DELETE_PARTITION_FINISHED,
     )
 
 
 def _write_id(writer: BytesIO, segment_id: segment_pb2.RemoteLogSegmentId) -> None:
-    where = segment_id.topic_id_partition
-    writers.write_compact_string(writer, where.topic)
-    writer.write(KafkaUuid.parse(where.topic_id).raw)
-    writers.write_int32(writer, i32(where.partition))
+    tip = segment_id.topic_id_partition
+    writers.write_compact_string(writer, tip.topic)
+    writer.write(KafkaUuid.parse(tip.topic_id).raw)
+    writers.write_int32(writer, i32(tip.partition))
     writers.write_empty_tagged_fields(writer)
     writer.write(KafkaUuid.parse(segment_id.id).raw)
     writers.write_empty_tagged_fields(writer)
@@ -185,9 +190,9 @@ def _write_segment(writer: BytesIO, segment: Segment) -> None:
         writers.write_empty_tagged_fields(writer)
     writers.write_int32(writer, i32(segment.segment_size_bytes))
     writers.write_nullable_compact_string(writer, _custom_metadata(segment))
-    writers.write_int8(writer, i8(segment.state - 1))
-    tagged_fields = int(segment.txn_index_empty)
-    writers.write_unsigned_varint(writer, uvarint(tagged_fields))
+    writers.write_int8(writer, i8(segment.state - 1))  # Kafka's value is protobuf's minus one.
+    tagged_field_count = int(segment.txn_index_empty)
+    writers.write_unsigned_varint(writer, uvarint(tagged_field_count))
     if segment.txn_index_empty:
         writers.write_tagged_field(
             writer, uvarint(_TXN_INDEX_EMPTY_TAG), writers.write_boolean, True
@@ -199,7 +204,7 @@ def _write_update(writer: BytesIO, update: Update) -> None:
     writers.write_int32(writer, i32(update.broker_id))
     writers.write_int64(writer, i64(update.event_timestamp_ms))
     writers.write_nullable_compact_string(writer, _custom_metadata(update))
-    writers.write_int8(writer, i8(update.state - 1))
+    writers.write_int8(writer, i8(update.state - 1))  # Kafka's value is protobuf's minus one.
     writers.write_empty_tagged_fields(writer)
 
 

@@ -1,7 +1,12 @@
 """The metadata topic as a replicated state machine.
 
-A write appends a command and returns its outcome from replay. A read first replays up to the high watermark.
-A partition of the metadata topic is called a source here, to tell it from user partitions.
+Each record of the topic carries a *command*, which every process *replays* into its own SQLite
+cache. A write appends a command and learns its outcome from the replay. A read first replays up to
+the high watermark.
+
+A partition of the metadata topic is called a *source* here, to tell it from user partitions. A
+source begins with a *header* command, so a missing header shows that records were lost. A *seal*
+command closes it to further commands, for an import into PostgreSQL.
 """
 
 import asyncio
@@ -55,7 +60,12 @@ _SEALED: Final = "it was closed by an import into PostgreSQL"
 
 @dataclass(slots=True)
 class _Position:
-    """The committed offset of a source, stored in the transaction that applies its records."""
+    """How far the cache has replayed a source. It is stored in the transaction that applies the records.
+
+    Attributes:
+        last_key: The random key of the record before `next_offset`, which shows whether that record
+            is still the same.
+    """
 
     next_offset: int = 0
     last_key: bytes | None = None
@@ -71,12 +81,13 @@ class _Position:
 class CommandLog:
     """Reads and writes segment metadata through the metadata topic. An async context manager.
 
-    Entering it does not wait for the topic. Calls raise `RemoteStorageUnavailableError` until the topic is ready.
+    Entering it does not wait for the topic. Calls raise `RemoteStorageUnavailableError` until the
+    topic is ready.
 
     Attributes:
         assigned: user partitions whose sources are consumed in the background.
         records_read: records applied since the start.
-        state: the only state in which the topic is used.
+        state: the state that the topic must be in for this object to use it.
     """
 
     def __init__(
@@ -89,9 +100,10 @@ class CommandLog:
         self._service = MetadataServiceClient(channel)
         self._kafka = KafkaLog(channel, config)
         self._cache = CacheFile(config.cache_file)
-        self._behind: set[int] = set()
+        self._lagging_sources: set[int] = set()
         self._reading: KeyedLocks[int] = KeyedLocks()
         self._replaying = asyncio.Lock()  # lets lookups run between batches
+        # By record key, the replay outcomes of the writes in progress: a rejection, or None for success.
         self._outcomes: dict[bytes | None, list[AquiferError | None]] = {}
         self._leaders = SupervisedLoop(
             "metadata topic leaders", self._poll_leaders, interval_s=2, backoff_max_s=2
@@ -112,7 +124,7 @@ class CommandLog:
         await self._running.aclose()
 
     async def read[T](self, tip: TopicIdPartition, query: Callable[[PartitionView], T]) -> T:
-        """Query a state that includes every write completed before the call."""
+        """Runs `query` on a partition's cached state, once that includes every write completed before the call."""
 
         async def attempt(topic: TopicInfo) -> T:
             source = _source(topic, tip)
@@ -135,7 +147,7 @@ class CommandLog:
     async def pages(
         self, tip: TopicIdPartition, start_offset: int = 0
     ) -> AsyncIterator[list[RemoteLogSegmentMetadata]]:
-        """A partition's segments by start offset."""
+        """Yields a partition's segments from `start_offset` on, in pages ordered by start offset."""
         after = None
         while page := await self.read(
             tip, partial(PartitionView.page, start_offset=start_offset, after=after)
@@ -160,12 +172,19 @@ class CommandLog:
     async def _write(
         self, source_in: Callable[[TopicInfo], int], commands: Sequence[Command]
     ) -> None:
+        """Appends commands to a source, waits until they are replayed, and raises the first rejection.
+
+        `source_in` chooses the source once the topic is known. A retry may append a command twice,
+        and then the outcome of its first replay counts.
+        """
         records = _records(commands)
         outcomes = [self._outcomes.setdefault(record.key, []) for record in records]
 
         async def attempt(topic: TopicInfo) -> None:
             source = source_in(topic)
-            await self._sync(topic, source)  # appends nothing to a source that has lost records
+            # Syncing first avoids an append to a source that has lost records. It may also replay
+            # the commands of an earlier attempt: each list in `outcomes` is empty until then.
+            await self._sync(topic, source)
             if not all(outcomes):
                 await self._catch_up(topic, source, await self._kafka.append(source, records))
             if not all(outcomes):
@@ -176,11 +195,16 @@ class CommandLog:
         finally:
             for record in records:
                 del self._outcomes[record.key]
-        for first, *_ in outcomes:
-            if first is not None:
-                raise first
+        for first_outcome, *_ in outcomes:
+            if first_outcome is not None:
+                raise first_outcome
 
     async def _retry[T](self, attempt: Callable[[TopicInfo], Awaitable[T]]) -> T:
+        """Calls `attempt` with the topic until it succeeds, for at most `consume.wait.ms`.
+
+        Only an `UnavailableError` with `retry_after_ms` is retried. At the deadline, the last such
+        error is raised.
+        """
         failure: AquiferError = not_ready("this process is still catching up with it")
         failures = 0
         try:
@@ -198,6 +222,7 @@ class CommandLog:
             raise failure from None
 
     async def _topic(self) -> TopicInfo:
+        """Returns the metadata topic, or raises an error if it is missing, in another state or misconfigured."""
         if self._kafka.topic is None:
             await self._kafka.refresh(if_unknown=True)
         topic, state = self._kafka.topic, state_of(self._kafka.topic)
@@ -214,6 +239,12 @@ class CommandLog:
         await asyncio.sleep(0.2)  # every failed attempt wakes this loop
 
     async def _consume(self) -> None:
+        """Does one pass of the background work.
+
+        For a new topic, it writes the missing headers and activates the topic. For a topic in use,
+        it replays the sources of the assigned partitions, and those on which a call has fallen
+        behind.
+        """
         if (topic := self._kafka.topic) is None:
             return
         every_source = range(len(topic.partitions))
@@ -222,7 +253,7 @@ class CommandLog:
             await self._service.activate_metadata_topic(topic_id=str(topic.topic_id))
             await self._kafka.refresh()
         elif state_of(topic) is self.state:
-            sources = self._behind.intersection(every_source) | {
+            sources = self._lagging_sources.intersection(every_source) | {
                 _source(topic, tip) for tip in self.assigned
             }
             await gather_all(self._sync(topic, source) for source in sources)
@@ -236,20 +267,27 @@ class CommandLog:
         return await self._cache.run(str(topic.topic_id), partial(_Position.load, source=source))
 
     async def _sync(self, topic: TopicInfo, source: int) -> int:
-        known = (await self._position(topic, source)).next_offset
+        """Replays a source up to its high watermark, and returns that offset.
+
+        Raises an error if the source ends before the offset that the cache has reached.
+        """
+        replayed = (await self._position(topic, source)).next_offset
         end = await self._kafka.end_offset(source)
-        if end < known:
+        if end < replayed:
             raise records_lost(source)
-        if end > known:
-            self._behind.add(source)  # the consumer continues if this call runs out of time
+        if end > replayed:
+            self._lagging_sources.add(
+                source
+            )  # the consumer continues if this call runs out of time
             await self._catch_up(topic, source, end)
-        self._behind.discard(source)
+        self._lagging_sources.discard(source)
         return end
 
     async def _catch_up(self, topic: TopicInfo, source: int, end: int) -> None:
+        """Fetches and replays the records of a source until the cache has reached the offset `end`."""
         async with self._reading.hold(source):
             reached = (await self._position(topic, source)).next_offset
-            # The overlap shows whether the log was truncated and refilled.
+            # Reading the last replayed record again shows whether the log was truncated and refilled.
             offset = max(0, reached - 1)
             while reached < end:
                 batches = await self._kafka.fetch(source, offset)
@@ -260,6 +298,11 @@ class CommandLog:
     def _replay(
         self, topic: TopicInfo, source: int, batches: bytes, database: sqlite3.Connection
     ) -> int:
+        """Applies the new records in `batches` to the cache, and returns the source's next offset.
+
+        Each record's outcome is passed to the write that waits for it, if any. Raises an error if
+        the batches skip an offset, or if the last replayed record has been replaced by another.
+        """
         position = _Position.load(database, source)
         for batch in iter_batches(batches):
             validate_crc(batch)
@@ -283,7 +326,11 @@ class CommandLog:
 def _apply(
     database: sqlite3.Connection, topic: TopicInfo, source: int, position: _Position, record: Record
 ) -> AquiferError | None:
-    """Return the command's rejection, if any."""
+    """Applies one record's command, and returns its rejection, or None if it is accepted.
+
+    A header or a seal changes only `position`. A command of an unknown kind raises an error, which
+    stops the replay.
+    """
     command = _command(record)
     if command.kind not in pb.CommandKind.values():
         raise not_ready("it has records of a newer release; upgrade this process", transient=False)
@@ -318,6 +365,7 @@ def _marker(topic: TopicInfo, kind: pb.CommandKind.ValueType) -> Command:
 
 
 def _records(commands: Sequence[Command]) -> list[Record]:
+    """Returns a record for each command, with a random key by which its replay is recognised."""
     return [
         Record(
             offset=offset,

@@ -17,6 +17,9 @@ from aquifer_client.kafka_security import security_arguments
 
 CACHE_FILE: Final = "remote-log-metadata.sqlite"
 _CLIENT_PREFIX: Final = "common.client."
+_MAX_PARTITIONS: Final = 10_000
+_MAX_INT16: Final = 32_767
+_DEFAULT_WAIT_MS: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,7 +53,7 @@ class TopicManagerConfig:
             for key in list(rest)
             if key.startswith(_CLIENT_PREFIX)
         }
-        security_arguments(security)
+        security_arguments(security)  # Called only to validate the properties.
         if rest.pop("topic.retention.ms", "-1").strip() != "-1":
             raise _invalid(
                 "topic.retention.ms", "must be -1, or remote segments would be forgotten"
@@ -58,12 +61,12 @@ class TopicManagerConfig:
         directory = rest.get("log.dir")
         return cls(
             name=rest.pop("topic.name", "").strip() or None,
-            partitions=_count(rest, "topic.num.partitions", 10_000),
-            replication_factor=_count(rest, "topic.replication.factor", 32_767)
+            partitions=_count(rest, "topic.num.partitions", _MAX_PARTITIONS),
+            replication_factor=_count(rest, "topic.replication.factor", _MAX_INT16)
             or DEFAULT_REPLICATION_FACTOR,
             listener=rest.pop("manager.listener.name", "").strip().upper() or None,
             bootstrap_servers=frozenset(servers.replace(",", " ").split()),
-            wait_s=(_count(rest, "consume.wait.ms", 2**31 - 1) or 10_000) / 1000,
+            wait_s=(_count(rest, "consume.wait.ms", 2**31 - 1) or _DEFAULT_WAIT_MS) / 1000,
             cache_file=Path(directory, CACHE_FILE) if directory else None,
             security=security,
             service=rest,
@@ -78,7 +81,11 @@ class TopicManagerConfig:
         )
 
     def check_listener(self, protocols: Mapping[str, str]) -> None:
-        """Raise `InvalidConfigurationError` if it cannot connect to a broker with these listeners and protocols."""
+        """Raises `InvalidConfigurationError` if these properties cannot connect to a broker.
+
+        `protocols` has the security protocol of each of the broker's listeners. Nothing is checked
+        if `bootstrap_servers` selects the listener.
+        """
         if self.listener is None and self.bootstrap_servers:
             return
         listener = self.listener or next(iter(protocols))
@@ -101,6 +108,7 @@ class TopicManagerConfig:
 
 
 def _count(rest: dict[str, str], key: str, limit: int) -> int | None:
+    """Removes a property from `rest`, and returns it as an integer from 1 to `limit`; None if it is absent."""
     if key not in rest:
         return None
     text = rest.pop(key).strip()

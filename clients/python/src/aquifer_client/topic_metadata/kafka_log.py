@@ -1,7 +1,8 @@
-"""Reads and appends the metadata topic with single Kafka requests.
+"""Reads and appends to the metadata topic with single Kafka requests.
 
-A consumer would queue the end offset request of every lookup behind its long poll. Leaders come from the metadata
-service and not from a `Router`, because a broker that is cut off from that service still names itself.
+It uses no consumer, which would queue the end offset request of every lookup behind its long poll.
+Leaders come from the metadata service and not from brokers' Metadata responses, because a broker
+that is cut off from that service still names itself as leader.
 """
 
 import asyncio
@@ -63,7 +64,7 @@ class KafkaLog:
         self._end_offsets: dict[Address, RequestBatcher[int, tuple[ErrorCode, int]]] = {}
 
     async def refresh(self, *, if_unknown: bool = False) -> None:
-        """Load the topic's state and leaders."""
+        """Loads the topic's state and leaders. With `if_unknown`, it does so only if the topic is not known yet."""
         async with self._refreshing:
             if if_unknown and self.topic is not None:
                 return
@@ -74,7 +75,11 @@ class KafkaLog:
             }
 
     async def end_offset(self, partition: int) -> int:
-        """The high watermark at some time during the call. A new leader withholds it until it is current (KIP-207)."""
+        """Returns a partition's high watermark as of some time during the call.
+
+        A new leader withholds its high watermark until that is current (KIP-207). Concurrent calls
+        to one leader share a request.
+        """
         address = self._leader(partition)
         if address not in self._end_offsets:
             self._end_offsets[address] = RequestBatcher(
@@ -119,6 +124,12 @@ class KafkaLog:
         return KafkaPartition(self.topic.name, number, UUID(bytes=self.topic.topic_id.raw))
 
     def _leader(self, partition: int) -> Address:
+        """Returns the address of a partition's leader.
+
+        It uses the configured listener. Without one, it uses the listener on which some broker
+        advertises one of the bootstrap servers. Without those either, it uses the leader's first
+        listener.
+        """
         info = self.topic.partition(partition) if self.topic else None
         if info is None or info.leader not in self._brokers:
             raise not_ready(f"its partition {partition} has no leader")
@@ -157,7 +168,8 @@ class KafkaLog:
         with _TRACER.start_as_current_span(span_name) if is_traced else nullcontext():
             try:
                 connection = await pool.connection(address)
-                # A lookup that gives up must not fail the others. The consumer times out stalled reads.
+                # A cancelled read must not close the connection, which would fail other lookups. If
+                # the connection stalls, a read of the background consumer times out and closes it.
                 return await connection.ask(request, fields, close_if_cancelled=is_append)
             except (*CONNECTION_ERRORS, UnreadableError, UnsupportedError) as error:
                 raise not_ready(

@@ -55,8 +55,9 @@ class _BeingDeletedError(Exception):
 class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     """Keeps segment metadata in a topic of the broker nodes, with a SQLite cache under `log.dir`.
 
-    Pauses and partition deletions stay with the metadata service at `endpoints`, which starts and cancels a deletion
-    in the same transaction as the topic change. Its state is copied into the topic, where it fences writes.
+    Pauses and partition deletions stay with the metadata service at `endpoints`, which starts and
+    cancels a deletion in the same transaction as the change of the user's topic. A partition's
+    deletion state is copied into the metadata topic, where it fences writes.
     """
 
     uses_metadata_topic = True
@@ -120,7 +121,7 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     ) -> None:
         await self._prepare(metadata.topic_id_partition)
         await self._service.put_remote_partition_delete_metadata(metadata)
-        await self._copy_deletion(metadata.topic_id_partition)
+        await self._copy_deletion_state(metadata.topic_id_partition)
 
     def list_partition_deletions(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
         return self._service.list_partition_deletions()
@@ -203,7 +204,10 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
-        """Implements the capability `PartitionSummaries`."""
+        """Returns each partition's summary, or None if the version given with the partition is still current.
+
+        This implements the capability `PartitionSummaries`.
+        """
         if len(partitions) > MAX_SUMMARIES:
             raise InvalidRequestError(f"a request is limited to {MAX_SUMMARIES} partitions")
 
@@ -234,7 +238,8 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         """Subscribe to the partitions' metadata and fence older leaders."""
         self._log.assigned.update(leaders, followers)
         if leaders:
-            # A topic that is created again under its id continues above these epochs.
+            # The service needs the epochs too: a topic that is created again under its id continues
+            # above them.
             await self._service.on_partition_leadership_changes(leaders, ())
             await gather_all(self._fence(tip, epoch) for tip, epoch in leaders.items())
 
@@ -277,10 +282,10 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         return self._opened
 
     async def _read[T](self, tip: TopicIdPartition, query: Callable[[PartitionView], T]) -> T:
-        """Runs a query on the cache.
+        """Runs a query on a partition's cached metadata.
 
-        If that shows the partition as being deleted, first asks the metadata service, which may
-        have cancelled the deletion.
+        If the cache shows the partition as being deleted, it first updates that state from the
+        metadata service, which may have cancelled the deletion.
         """
 
         def unless_being_deleted(view: PartitionView) -> T:
@@ -290,14 +295,15 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
 
         with suppress(_BeingDeletedError):
             return await self._log.read(tip, unless_being_deleted)
-        await self._copy_deletion(tip)
+        await self._copy_deletion_state(tip)
         return await self._log.read(tip, query)
 
     async def _prepare(self, tip: TopicIdPartition) -> None:
-        """Catch up, and notice a deletion that was undone."""
+        """Brings the partition's cache up to date, which includes noticing a deletion that was undone."""
         await self._read(tip, lambda _: None)
 
-    async def _copy_deletion(self, tip: TopicIdPartition) -> None:
+    async def _copy_deletion_state(self, tip: TopicIdPartition) -> None:
+        """Writes the metadata service's deletion state of a partition to the topic, if the topic's differs."""
         request = GetPartitionDeletionRequest(topic_id_partition=convert.tip_to_pb(tip))
         actual = await self._control.get_partition_deletion.send(request)
         state = convert.partition_delete_state_from_pb(actual.state) if actual.state else None
@@ -311,6 +317,7 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
             await self._log.write(tip, (command, None))
 
     async def _fence(self, tip: TopicIdPartition, leader_epoch: int) -> None:
+        """Records a newer leader epoch for the partition, so that older leaders' writes are rejected."""
         current = await self._read(tip, lambda view: view.leader_epoch)
         if current is None or current < leader_epoch:
             with suppress(StaleLeaderEpochError):
@@ -324,6 +331,10 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         *,
         replaces: int | None = None,
     ) -> None:
+        """Writes a command that records `leader_epoch` and, unless `earliest` is None, a new log start offset.
+
+        The log start moves down only if its current value equals `replaces`.
+        """
         command = pb.MetadataCommand(
             kind=pb.COMMAND_KIND_OFFSETS,
             topic_id_partition=convert.tip_to_pb(tip),
@@ -336,6 +347,7 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def _write_segment(
         self, value: Segment | Update, leader_epoch: int | None, reason: str
     ) -> None:
+        """Writes a new segment or a segment's update to the topic, and raises the error if it is rejected."""
         tip = convert.tip_from_pb(value.segment_id.topic_id_partition)
         command = pb.MetadataCommand(
             kind=pb.COMMAND_KIND_SEGMENT,

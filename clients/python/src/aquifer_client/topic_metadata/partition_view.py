@@ -1,4 +1,12 @@
-"""The cache's schema, and the queries on one user partition."""
+"""The schema of the metadata topic's SQLite cache, and the queries on one user partition.
+
+A *source* is a partition of the metadata topic. An *event* is one change of a user partition,
+numbered by the partition's *version*. Its *subject* is the key of what changed: a segment, the log
+start or the deletion state. The column `part` is the row id of the user partition.
+
+A *span* is the offsets of one leader epoch in a finished segment. It is *visible* unless another
+span covers it, so the visible spans of an epoch rise in both their start and end offsets.
+"""
 
 import sqlite3
 import zlib
@@ -20,8 +28,6 @@ from aquifer_rpc import convert
 
 PAGE_SIZE: Final = 500
 SCHEMA_VERSION: Final = 1
-# `source` is a partition of the metadata topic. A `span` is one leader epoch of a finished segment. It is visible
-# unless another covers it, so visible spans rise in both offsets.
 SCHEMA: Final = f"""
 BEGIN;
 CREATE TABLE position (
@@ -93,7 +99,7 @@ class PartitionView:
         return self._segment(subject) if subject and offset <= end else None
 
     def run(self, epoch: int, offset: int, max_bytes: int) -> SegmentRun:
-        """Consecutive segments from an offset."""
+        """Returns the consecutive finished segments of an epoch from `offset` on, up to about `max_bytes`."""
         if self.is_deleted:
             raise partition_gone(self._tip)
         spans = islice(self._chain(epoch, offset), MAX_RUN_SEGMENTS)
@@ -104,14 +110,18 @@ class PartitionView:
         )
 
     def next_with_txn_index(self, epoch: int, offset: int) -> RemoteLogSegmentMetadata | None:
-        """The first segment of an unbroken chain that may have a transaction index."""
+        """Returns the first of the consecutive segments from `offset` on that may have a transaction index."""
         chain = self._chain(epoch, offset) if self._has_transactions(epoch, offset) else ()
         return next((self._segment(subject) for _, _, subject, has_txn in chain if has_txn), None)
 
     def by_timestamp(
         self, lineage: Mapping[int, int], timestamp_ms: int, min_end_offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """The first finished segment of a lineage that reaches a time."""
+        """Returns the first finished segment whose newest record is at or after `timestamp_ms`.
+
+        Only segments count that end at or after `min_end_offset` and have records of `lineage`,
+        which has the start offset of each of the leader's epochs.
+        """
         entries = lineage_entries(lineage)
         for (change,) in self._sql(
             (
@@ -128,7 +138,10 @@ class PartitionView:
     def page(
         self, start_offset: int = 0, after: RemoteLogSegmentId | None = None
     ) -> list[RemoteLogSegmentMetadata]:
-        """Up to `PAGE_SIZE` segments by start offset and id."""
+        """Returns up to `PAGE_SIZE` segments from `start_offset` on, ordered by start offset and id.
+
+        To get the next page, pass the start offset and id of the previous page's last segment.
+        """
         rows = self._sql(
             f"{_SEGMENTS} AND (start_offset, s.subject) > (?, ?) ORDER BY start_offset, s.subject LIMIT {PAGE_SIZE}",
             (self._id, start_offset, self._subject(after) if after else b""),
@@ -144,9 +157,10 @@ class PartitionView:
         return dict(self._sql("SELECT epoch, end_offset FROM highest WHERE part = ?", (self._id,)))
 
     def recorded_log_start(self) -> RecordedLogStart | None:
-        """The log start offset.
+        """Returns the log start offset with the leader epoch of its writer, or None if none is recorded.
 
-        The `history` of its event is the writer's leader epoch, or empty if that is unknown.
+        The epoch is in the `history` column of the latest "start" event, which is empty if the
+        epoch is unknown.
         """
         if self.earliest_log_offset is None:
             return None
@@ -157,8 +171,8 @@ class PartitionView:
             ),
             (self._id, b"start"),
         ).fetchone()
-        stored = _verified(row[0]) if row else b""
-        epoch = int.from_bytes(stored, signed=True) if stored else None
+        encoded_epoch = _verified(row[0]) if row else b""
+        epoch = int.from_bytes(encoded_epoch, signed=True) if encoded_epoch else None
         return RecordedLogStart(offset=self.earliest_log_offset, leader_epoch=epoch)
 
     def summary(self) -> PartitionSummary:
@@ -190,7 +204,11 @@ class PartitionView:
         return [convert.segment_event_from_pb(event, segment_id) for event in events]
 
     def changes(self, after_version: int) -> tuple[list[PartitionChange], int]:
-        """A page of changes and the version to continue from; after 0, those that make up the present state."""
+        """Returns a page of the changes after a version, and the version to continue from.
+
+        For version 0 it instead returns the latest change of each subject that still exists.
+        Together these make up the present state.
+        """
         query = "SELECT change FROM event WHERE part = ? AND version > ?"
         if after_version:
             rows = self._sql(
@@ -205,6 +223,7 @@ class PartitionView:
         return list(filter(self._is_present, (_change(blob) for blob, _ in rows))), self.version
 
     def _is_present(self, change: PartitionChange) -> bool:
+        """Returns whether a subject's latest change describes something that still exists."""
         if change.segment is not None:
             return change.segment.state is not RemoteLogSegmentState.DELETE_SEGMENT_FINISHED
         if change.earliest_log_offset is not None:
@@ -230,7 +249,10 @@ class PartitionView:
         return segment
 
     def _span_at(self, epoch: int, offset: int) -> tuple[int, int, bytes]:
-        """The last visible span that starts at or below an offset."""
+        """Returns the start, end and subject of the last visible span that starts at or below `offset`.
+
+        Returns `(0, -1, b"")` if there is none.
+        """
         return self._sql(
             "SELECT start_offset, end_offset, subject FROM span WHERE part = ? AND epoch = ? AND start_offset <= ?"
             " AND visible ORDER BY start_offset DESC LIMIT 1",
@@ -238,6 +260,11 @@ class PartitionView:
         ).fetchone() or (0, -1, b"")
 
     def _chain(self, epoch: int, offset: int) -> Iterator[tuple[int, int, bytes, bool]]:
+        """Yields the visible spans of an epoch from the one that holds `offset`, until there is a gap.
+
+        Each is given as its start, end, subject, and whether the segment may have a transaction
+        index.
+        """
         reached = offset - 1
         for start, end, subject, has_txn in self._sql(
             "SELECT start_offset, end_offset, subject, has_txn FROM span WHERE part = ? AND epoch "
@@ -250,6 +277,9 @@ class PartitionView:
             reached = end
 
     def _has_transactions(self, epoch: int, offset: int) -> bool:
+        """Returns whether a visible span from `offset` on, in this epoch or a later one, may have a
+        transaction index.
+        """
         rows = self._sql(
             (
                 "SELECT 1 FROM span INDEXED BY span_with_txn WHERE has_txn AND visible AND part = "
@@ -265,6 +295,7 @@ def _change(stored: bytes) -> PartitionChange:
 
 
 def _verified(stored: object) -> bytes:
+    """Returns a stored value without its CRC prefix, or raises `sqlite3.DatabaseError` if the CRC is wrong."""
     if not isinstance(stored, bytes) or with_checksum(stored[4:]) != stored:
         raise sqlite3.DatabaseError("a row does not match its checksum")
     return stored[4:]

@@ -1,4 +1,11 @@
-"""Applies commands to the cache. The outcome depends only on earlier records, so every reader reaches the same one."""
+"""Applies the commands of the metadata topic to the SQLite cache.
+
+The outcome of a command depends only on earlier records, so every reader reaches the same outcome.
+
+A *source* is a partition of the metadata topic. An *event* is one change of a user partition, and
+its *subject* is the key of what changed. A *span* is the offsets of one leader epoch in a finished
+segment; it is *visible* unless another span covers it.
+"""
 
 import sqlite3
 from dataclasses import replace
@@ -31,10 +38,14 @@ def apply_command(
     command: pb.MetadataCommand,
     record: Record,
 ) -> None:
-    """Apply a command for a user partition, or raise an `AquiferError` and change nothing."""
+    """Applies a command for a user partition, or raises an `AquiferError` and changes nothing.
+
+    `record` carries the command. It comes from partition `source` of the metadata topic, which has
+    `sources` partitions.
+    """
     value = decode(record.value) if record.value else None
-    named = value.segment_id if isinstance(value, Segment | Update) else command
-    tip = convert.tip_from_pb(named.topic_id_partition)
+    with_partition = value.segment_id if isinstance(value, Segment | Update) else command
+    tip = convert.tip_from_pb(with_partition.topic_id_partition)
     if metadata_partition(tip.topic, tip.partition, sources) != source:
         raise InvalidRequestError(
             f"{tip} does not belong in partition {source} of the metadata topic"
@@ -53,7 +64,7 @@ def apply_command(
 
 
 class _Writer(PartitionView):
-    """Runs one command. Every check precedes the first change."""
+    """Applies one command to a user partition's rows. Every check precedes the first change."""
 
     def __init__(
         self,
@@ -73,6 +84,7 @@ class _Writer(PartitionView):
             self._id = self._sql(insert, (str(tip),)).lastrowid
 
     def add(self, segment: RemoteLogSegmentMetadata) -> None:
+        """Stores a new segment. A segment that is known already is only checked to be the same."""
         if self._command.kind != pb.COMMAND_KIND_RESTORE:
             lifecycle.check_new_segment(segment)
         lifecycle.check_partition_accepts_segments(self._tip, self.delete_state)
@@ -82,6 +94,7 @@ class _Writer(PartitionView):
             self._store(None, segment, self._command.reason)
 
     def update(self, update: RemoteLogSegmentMetadataUpdate) -> None:
+        """Checks a segment's update, and stores the result unless the segment is deleted or unchanged."""
         lifecycle.check_update_target(update)
         known = self._latest(self._subject(update.segment_id))
         if known is None or known.segment_id != update.segment_id:
@@ -90,10 +103,14 @@ class _Writer(PartitionView):
         lifecycle.check_update(update, known.state)
         if self.delete_state is None:
             lifecycle.refuse_late_deletion(update, known.state)
-        if known.state is not _DELETED and (after := known.with_update(update)) != known:
-            self._store(known.state, after, update.reason)
+        if known.state is not _DELETED and (updated := known.with_update(update)) != known:
+            self._store(known.state, updated, update.reason)
 
     def raise_offsets(self) -> None:
+        """Applies the command's highest copied offsets and its log start offset, unless the partition is deleted.
+
+        A move of the log start is recorded as an event, whose history is the writer's leader epoch.
+        """
         if self.is_deleted:
             return
         for epoch, offset in self._command.highest_offsets.items():
@@ -105,10 +122,19 @@ class _Writer(PartitionView):
         ):
             self.earliest_log_offset = offset
             change = PartitionChange(version=self.version + 1, earliest_log_offset=offset)
-            writer = self._writer_epoch
-            self._log(b"start", change, b"" if writer is None else writer.to_bytes(4, signed=True))
+            writer_epoch = self._writer_epoch
+            self._log(
+                b"start",
+                change,
+                b"" if writer_epoch is None else writer_epoch.to_bytes(4, signed=True),
+            )
 
     def set_deletion(self) -> None:
+        """Sets the partition's deletion state from the command, unless the command's version is not newer.
+
+        A command without a state cancels the deletion. When a deletion finishes, all segments are
+        marked as deleted, and the highest offsets and the log start are forgotten.
+        """
         command, state = self._command, None
         if command.delete_version <= self._delete_version:
             return
@@ -124,7 +150,8 @@ class _Writer(PartitionView):
         while self.is_deleted and (page := self.page()):
             for segment in page:
                 self._store(segment.state, replace(segment, state=_DELETED), "partition deleted")
-        # The record of FINISHED is missing if its writer crashed and tiering was then enabled again.
+        # A started deletion that has left no segment counts as finished. Its FINISHED record is
+        # missing if the writer crashed and tiering was then enabled again.
         was_started = before is RemotePartitionDeleteState.DELETE_PARTITION_STARTED
         if self.is_deleted or (was_started and not self.page()):
             self._sql("DELETE FROM highest WHERE part = ?", (self._id,))
@@ -132,6 +159,7 @@ class _Writer(PartitionView):
         self._log(b"deletion", PartitionChange(version=self.version + 1, delete_state=state))
 
     def save(self) -> None:
+        """Writes the partition's own row. Its leader epoch is kept if the command has none."""
         self._sql(
             "UPDATE user_partition SET version = ?, leader_epoch = ifnull(?, leader_epoch), "
             "earliest = ?, delete_state = ?, delete_version = ? WHERE id = ?",
@@ -148,6 +176,11 @@ class _Writer(PartitionView):
     def _store(
         self, before: RemoteLogSegmentState | None, segment: RemoteLogSegmentMetadata, reason: str
     ) -> None:
+        """Records a segment's change from the state `before`, which is None for a new segment.
+
+        It adds the event, updates the segment's row, and updates the spans if the segment has
+        become finished or has ceased to be.
+        """
         subject = self._subject(segment.segment_id)
         history = SegmentEvent(
             sequence=self.version + 1,
@@ -173,6 +206,7 @@ class _Writer(PartitionView):
             self._index(segment, subject)
 
     def _index(self, segment: RemoteLogSegmentMetadata, subject: bytes) -> None:
+        """Adds the spans of a finished segment, or removes those of any other, and updates which spans are visible."""
         where = "WHERE (part, epoch, start_offset, subject) = (?, ?, ?, ?)"
         for epoch, (start, end) in segment.epoch_ranges().items():
             key = (self._id, epoch, start, subject)
@@ -182,18 +216,19 @@ class _Writer(PartitionView):
                 self._raise_highest(epoch, end)
             else:
                 self._sql(f"DELETE FROM span {where}", key)
-            reached = self._span_at(epoch, start - 1)[1]
-            for first, other, last, visible in self._sql(
+            # In this order, a span is visible exactly if it ends after all spans before it.
+            covered_to = self._span_at(epoch, start - 1)[1]
+            for other_start, other_subject, other_end, visible in self._sql(
                 "SELECT start_offset, subject, end_offset, visible FROM span WHERE part = ? AND epoch = ?"
                 " AND start_offset BETWEEN ? AND ? ORDER BY start_offset, end_offset DESC, version DESC",
                 (self._id, epoch, start, end),
             ).fetchall():
-                if visible != (last > reached):
+                if visible != (other_end > covered_to):
                     self._sql(
                         f"UPDATE span SET visible = NOT visible {where}",
-                        (self._id, epoch, first, other),
+                        (self._id, epoch, other_start, other_subject),
                     )
-                reached = max(reached, last)
+                covered_to = max(covered_to, other_end)
 
     def _raise_highest(self, epoch: int, offset: int) -> None:
         self._sql(
@@ -205,6 +240,7 @@ class _Writer(PartitionView):
         )
 
     def _log(self, subject: bytes, change: PartitionChange, history: bytes = b"") -> int | None:
+        """Inserts an event, advances the partition's version to it, and returns the event's id."""
         self.version = change.version
         encoded = convert.partition_change_to_pb(change).SerializeToString()
         row = (self._id, self.version, subject, with_checksum(encoded), with_checksum(history))

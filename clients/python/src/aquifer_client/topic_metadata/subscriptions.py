@@ -1,4 +1,4 @@
-"""Keeps a manager's subscriptions equal to a process's partitions."""
+"""Keeps a RemoteLogMetadataManager subscribed to exactly the partitions that a process is assigned."""
 
 from collections.abc import Callable, Iterable
 
@@ -12,9 +12,12 @@ def subscription_loop(
     assigned: Callable[[], Iterable[TopicIdPartition]],
     version: Callable[[], object] = object,
 ) -> SupervisedLoop:
-    """A loop that reports added and removed partitions. Fencing is left to the leaders' tasks.
+    """Returns a loop that tells `metadata` about the partitions that `assigned` gains and loses.
 
-    The partitions are compared only when `version` returns another value; by default, always.
+    New partitions are reported as followed, because fencing is left to the leaders' tasks.
+
+    The partitions are compared only when the result of `version` changes. The default returns a new
+    object each time, so they are always compared.
     """
     reported: set[TopicIdPartition] = set()
     reported_version = object()
