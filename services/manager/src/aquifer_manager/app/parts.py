@@ -61,7 +61,10 @@ _REWRITE_TIMEOUT_S = 24 * 3600.0
 
 
 class PartsFactory:
-    """Builds the components that register, schedule and explain; they share the registry, copier and deleter."""
+    """Builds the manager's registry of partitions, its tasks, their scheduler and the explainer.
+
+    The constructor creates the components that these share.
+    """
 
     def __init__(
         self,
@@ -197,6 +200,10 @@ class PartsFactory:
         )
 
     def _rewrites(self) -> RewriteTask | None:
+        """Builds the task that merges and compacts remote segments.
+
+        Returns None if the metadata plugin cannot replace segments.
+        """
         settings, clock, metadata = self._settings, self._clock, self._metadata
         if self._replacement is None:
             return None
@@ -230,7 +237,12 @@ class PartsFactory:
         )
 
     def _scheduler(self, expiration: ExpirationTask, rewrites: RewriteTask | None) -> Scheduler:
-        """Build the scheduler, with slot lending for stalled uploads and prefetching of describes."""
+        """Builds the scheduler, and connects it to the components that wake its tasks.
+
+        Each type of task has a *lane*, a limited number of slots for concurrent runs. A stalled
+        upload lends its slot to another copy. The brokers' logs are described in advance for tasks
+        that are due soon.
+        """
         runners = {
             TaskType.COPY: self._copy().run,
             TaskType.EXPIRATION: expiration.run,
@@ -275,7 +287,7 @@ class PartsFactory:
         return scheduler
 
     async def _observed(self, runner: TaskRunner, key: TaskKey) -> TaskOutcome:
-        """Runs a task, and has the observer follow the log on which it becomes idle."""
+        """Runs a task. If the task becomes idle, the observer watches its log for a change."""
         outcome = await runner(key)
         if outcome.idle and outcome.idle.layout is not None:
             self._observer.note_idle(key, outcome.idle.layout)
@@ -325,6 +337,7 @@ class PartsFactory:
 
 
 def _lane(settings: ManagerSettings) -> LaneSettings:
+    """Returns the scheduler's default settings for one type of task."""
     return LaneSettings(
         size=settings.thread_pool_size,
         interval_s=settings.task_interval_ms / 1000,

@@ -1,4 +1,8 @@
-"""Runs the audit of offsets continuously, and on request."""
+"""Runs the audit, the check that every offset is accounted for, continuously and on request.
+
+A *survey* collects the evidence about the partitions' offsets. A *finding* is a problem that
+`aquifer status` reports.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -20,6 +24,7 @@ logger = structlog.get_logger(__name__)
 AUDIT_INTERVAL_S: Final = 30.0
 _SMALL_CLUSTER: Final = 2_000
 """With up to this many partitions, a request waits for a new audit instead of getting the last report."""
+_CURRENT_FOR_INTERVALS: Final = 3
 _MAX_WAITING: Final = 1_000
 _LOST_RECORDS: Final = (FindingCode.OFFSETS_MISSING, FindingCode.OFFSETS_UNREADABLE)
 
@@ -28,9 +33,9 @@ FindingSource = Callable[[], Sequence[Finding]]
 
 
 class Survey(NamedTuple):
-    """The evidence for each partition, and what its sources have found wrong themselves.
+    """The evidence for each partition, and the findings that arose while it was collected.
 
-    `partitions` is their number, if the evidence leaves out those that pass the audit.
+    `partitions` is the total number of partitions if the evidence omits those that pass the audit.
     """
 
     evidence: Mapping[TopicIdPartition, OffsetEvidence]
@@ -40,7 +45,7 @@ class Survey(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditReport:
-    """See `GetAuditReportResponse`."""
+    """The result of one audit, as in `GetAuditReportResponse`. `started_s` is monotonic time."""
 
     findings: Sequence[Finding]
     gaps: Sequence[Gap]
@@ -59,12 +64,14 @@ class Audits:
         others: Sequence[FindingSource] = (),
         survey_changes: Callable[[], Awaitable[Survey]] | None = None,
     ) -> None:
-        """`survey` takes a topic name, or an empty one for all.
+        """Creates the audits, which have no report yet.
 
-        `record` gets the findings of each audit of the cluster.
-
-        `survey_changes` surveys all topics at the cost of what has changed. Only a request to a
-        small cluster reads everything.
+        Args:
+            survey: Surveys the topic of a name, or all topics for an empty name.
+            record: Gets the findings of each audit of the cluster.
+            others: Supply further findings for the cluster's report.
+            survey_changes: Surveys all topics, but reads only what has changed. Only a request to a
+                small cluster reads everything.
         """
         self._survey_changes = survey_changes or partial(survey, "")
         self._survey = survey
@@ -73,6 +80,7 @@ class Audits:
         self._clock = clock
         self._last: AuditReport | None = None
         self._losses: Mapping[str, Finding] = {}
+        # Concurrent callers share an audit. Each passes whether it needs a full survey.
         self._runs: RequestBatcher[bool, AuditReport] = RequestBatcher(
             self._audit_cluster, most_at_once=2, most_together=_MAX_WAITING
         )
@@ -82,11 +90,19 @@ class Audits:
         await self._runs.answer(False)
 
     async def report(self, topic: str) -> AuditReport:
-        """See `GetAuditReport`."""
+        """Returns an audit report of one topic, or of the cluster if `topic` is empty.
+
+        A large cluster gets the last report while that is recent, and otherwise an audit of the
+        changes. A small cluster, or one without a report, gets a new full audit.
+        """
         if topic:
             return await self._audit(topic, partial(self._survey, topic))
         last = self._last
-        is_current = last and self._clock.monotonic_s() - last.started_s < 3 * AUDIT_INTERVAL_S
+        is_current = (
+            last
+            and self._clock.monotonic_s() - last.started_s
+            < _CURRENT_FOR_INTERVALS * AUDIT_INTERVAL_S
+        )
         return (
             last
             if last and is_current and last.partitions > _SMALL_CLUSTER
@@ -94,23 +110,27 @@ class Audits:
         )
 
     def loss_in(self, topic: str, since_s: float) -> Finding | None:
-        """Returns a finding about lost or unreadable records of a topic from the last audit, if
-        that began after a monotonic time.
+        """Returns the last audit's finding about lost or unreadable records of a topic, or None.
+
+        An audit counts only if it began after `since_s`, a monotonic time.
         """
         is_recent = self._last is not None and self._last.started_s > since_s
         return self._losses.get(topic) if is_recent else None
 
-    async def _audit_cluster(self, callers: Sequence[bool]) -> list[AuditReport]:
-        """Audits the cluster for several callers, each of which says whether everything is to be read."""
-        gather = partial(self._survey, "") if any(callers) else self._survey_changes
-        known = set(self._last.findings if self._last else ())
+    async def _audit_cluster(self, needs_full_survey: Sequence[bool]) -> list[AuditReport]:
+        """Audits the cluster once for several callers, and returns the report for each.
+
+        Each item of `needs_full_survey` says whether a caller needs everything to be read again.
+        """
+        run_survey = partial(self._survey, "") if any(needs_full_survey) else self._survey_changes
+        known_findings = set(self._last.findings if self._last else ())
         try:
-            report = self._last = await self._audit("", gather)
+            report = self._last = await self._audit("", run_survey)
         except AquiferError:
             self._last = None
             raise
         for finding in report.findings:
-            if finding.is_error and finding not in known:
+            if finding.is_error and finding not in known_findings:
                 logger.warning("audit_finding", code=finding.code, finding=finding.text)
         self._losses = {
             topic: finding
@@ -119,22 +139,24 @@ class Audits:
             for topic, _ in finding.partitions
         }
         self._record(report.findings)
-        return [report] * len(callers)
+        return [report] * len(needs_full_survey)
 
-    async def _audit(self, topic: str, gather: Callable[[], Awaitable[Survey]]) -> AuditReport:
-        """Audits one topic, or all.
+    async def _audit(self, topic: str, run_survey: Callable[[], Awaitable[Survey]]) -> AuditReport:
+        """Audits one topic, or the cluster if `topic` is empty, with the surveys of `run_survey`.
 
         Offsets count as missing only if two surveys lack them, because retention runs during a
         survey.
         """
         started_s = self._clock.monotonic_s()
-        survey = await gather()
+        survey = await run_survey()
         if failed := await asyncio.to_thread(_failures, survey):
-            again = await asyncio.to_thread(_failures, survey := await gather())
+            failed_again = await asyncio.to_thread(_failures, survey := await run_survey())
             failed = {
-                where: Unaccounted(*map(_common, unaccounted, again[where], strict=True))
+                where: Unaccounted(
+                    *map(_intersection, unaccounted, failed_again[where], strict=True)
+                )
                 for where, unaccounted in failed.items()
-                if where in again
+                if where in failed_again
             }
         findings = (
             finding
@@ -162,5 +184,5 @@ def _failures(survey: Survey) -> dict[TopicIdPartition, Unaccounted]:
     }
 
 
-def _common(first: Sequence[range], other: Sequence[range]) -> list[range]:
+def _intersection(first: Sequence[range], other: Sequence[range]) -> list[range]:
     return without(first, without(first, other))

@@ -1,4 +1,9 @@
-"""Copies the source's ACLs and quotas."""
+"""Copies the ACLs and quotas of a link's source cluster to this cluster.
+
+A *note* is a line of the link's report that says what is not copied. An *item* is an entry of the
+checklist that stands in the way of a promotion. The metadata service *withholds* (does not apply)
+an ACL or quota that would also affect the clients of topics outside the link.
+"""
 
 import asyncio
 import math
@@ -20,9 +25,11 @@ from aquifer_manager.domain.links.checklist import Item, open_source, unread_acl
 from aquifer_manager.domain.links.protection import readable_by_all
 
 _ACL_BYTES_PER_REQUEST: Final = 1 << 20
-_ACCESS_S: Final = 60.0
+_DEADLINE_S: Final = 60.0
 ACL_S: Final = 0.005
-"""The pause between two readings of the ACLs and quotas grows by this for each of them."""
+"""Each ACL or quota of the source adds this time to the pause between two readings."""
+_ACL_OVERHEAD_BYTES: Final = 16
+"""The estimated size of an ACL in a request, apart from its three strings."""
 _SECURITY_DISABLED: Final = 54
 _ANY: Final = 1
 _NAMED_ACLS: Final = 20
@@ -43,8 +50,9 @@ class Access:
         self.missing_rights: list[str] = []
         self.items: list[Item] = []
         self._context = context
+        # The requests of the last successful `_store`.
         self._stored: list[pb.CopyAccessRequest] = []
-        self._due_s, self._listed = -math.inf, 0
+        self._due_s, self._source_acl_count = -math.inf, 0
         self._allows_everyone: bool | None = None
         self._withheld: dict[tuple[bool, int], pb.CopyAccessResponse] = {}
 
@@ -56,63 +64,82 @@ class Access:
         *,
         anyway: bool,
     ) -> None:
-        """Stores the ACLs and quotas if they have changed, or `anyway`.
+        """Reads the source's ACLs and quotas, stores the changes, and updates the three attributes.
 
-        `protected` are the copies that need an ACL here.
+        Args:
+            is_linked: Says whether the link copies the topic of a name.
+            protected: The names of the linked topics that need an ACL in this cluster.
+            anyway: Read even if the pause since the last reading has not passed, and store even
+                what has not changed.
         """
-        context, notes, missing = self._context, list[str](), list[str]()
+        context, notes, missing_rights = self._context, list[str](), list[str]()
         if not anyway and context.clock.monotonic_s() < self._due_s:
             return
-        items, quotas = list[Item](), pb.CopyAccessRequest(run=context.run)
-        requests, denies = [quotas], context.enforces_acls
+        items, quota_request = list[Item](), pb.CopyAccessRequest(run=context.run)
+        requests, needs_acls_here = [quota_request], context.enforces_acls
         if ACLS not in context.link.skipped:
             try:
                 acls = await list_acls(source)
-                chosen = await asyncio.to_thread(_chosen, acls or (), is_linked, notes)
-                requests, self._listed = (
-                    requests + _acl_requests(context.run, chosen),
+                to_copy = await asyncio.to_thread(_acls_to_copy, acls or (), is_linked, notes)
+                requests, self._source_acl_count = (
+                    requests + _acl_requests(context.run, to_copy),
                     len(acls or ()),
                 )
-                if context.guards_protected and not denies:
+                if context.guards_protected and not needs_acls_here:
+                    # A protected topic is served here only by an ACL. None means that it has none.
                     readable = await asyncio.to_thread(readable_by_all, acls or (), protected)
-                    denies = None in readable.values()
-                items += await self._openness(source, acls, anew=anyway) if denies else ()
+                    needs_acls_here = None in readable.values()
+                items += (
+                    await self._open_source_items(source, acls, anew=anyway)
+                    if needs_acls_here
+                    else ()
+                )
             except PermissionDeniedError as error:
-                missing.append(f"ACLs: {error.message}, or use --skip acls")
+                missing_rights.append(f"ACLs: {error.message}, or use --skip acls")
             except InvalidRequestError as error:
                 notes.append(f"ACLs: {error.message}")
                 items.append(unread_acls(error.message))
         if QUOTAS not in context.link.skipped:
             try:
-                rates = await _quotas(source, notes)
-                quotas.quotas.extend(
+                rates = await _read_quotas(source, notes)
+                quota_request.quotas.extend(
                     quota_to_pb(key, rates[key]) for key in sorted(rates, key=repr)
                 )
-                quotas.has_quotas = True
+                quota_request.has_quotas = True
             except PermissionDeniedError as error:
-                missing.append(f"quotas: {error.message}, or use --skip quotas")
+                missing_rights.append(f"quotas: {error.message}, or use --skip quotas")
             except InvalidRequestError as error:
                 notes.append(f"quotas: {error.message}")
-        notes += await _passwords(source)
+        notes += await _password_notes(source)
         withheld = await self._store(requests, anyway=anyway)
         notes += named(_WITHHELD, {what for part in withheld for what in part.withheld})
-        first = sorted(acl_from_pb(acl) for part in withheld for acl in part.withheld_acls)
-        count = sum(part.withheld_acl_count for part in withheld)
-        items += withheld_acls(context.run.name, first[:_NAMED_ACLS], count)
-        self.notes, self.missing_rights = notes, missing
-        self.items = items if denies else []
-        self._due_s = context.clock.monotonic_s() + (self._listed + len(quotas.quotas)) * ACL_S
+        withheld_sample = sorted(
+            acl_from_pb(acl) for part in withheld for acl in part.withheld_acls
+        )
+        withheld_count = sum(part.withheld_acl_count for part in withheld)
+        items += withheld_acls(context.run.name, withheld_sample[:_NAMED_ACLS], withheld_count)
+        self.notes, self.missing_rights = notes, missing_rights
+        self.items = items if needs_acls_here else []
+        self._due_s = (
+            context.clock.monotonic_s()
+            + (self._source_acl_count + len(quota_request.quotas)) * ACL_S
+        )
 
     async def _store(
         self, requests: list[pb.CopyAccessRequest], *, anyway: bool
     ) -> Collection[pb.CopyAccessResponse]:
-        """Sends the requests that have changed, and returns what each has withheld."""
-        stored, self._stored = self._stored, []
+        """Sends the changed requests to the metadata service, or all of them with `anyway`.
+
+        Returns what the service has withheld of each request. For an unchanged request, that is the
+        earlier response.
+        """
+        # The list stays empty if a request fails, so that the next call sends everything again.
+        already_sent, self._stored = self._stored, []
         withheld: dict[tuple[bool, int], pb.CopyAccessResponse] = {}
-        for part in (part for part in requests if part.has_acls or part.has_quotas):
-            key = (part.has_acls, part.acl_part)
-            if anyway or part not in stored:
-                response = await self._context.service.copy_access.within(_ACCESS_S).send(part)
+        for request in (request for request in requests if request.has_acls or request.has_quotas):
+            key = (request.has_acls, request.acl_part)
+            if anyway or request not in already_sent:
+                response = await self._context.service.copy_access.within(_DEADLINE_S).send(request)
                 withheld[key] = pb.CopyAccessResponse(
                     withheld=response.withheld,
                     withheld_acls=response.withheld_acls,
@@ -123,11 +150,13 @@ class Access:
         self._stored, self._withheld = requests, withheld
         return withheld.values()
 
-    async def _openness(
+    async def _open_source_items(
         self, source: Source, acls: Collection[Acl] | None, *, anew: bool
     ) -> list[Item]:
-        """The item for a source whose clients need no ACL. The source logs the refusals of that
-        check, so it is made rarely.
+        """Returns a checklist item if the source may serve clients that no ACL allows.
+
+        `acls` is None if the source has no authorizer. The source logs the refusals that the check
+        provokes, so its result is reused unless `anew` is set.
         """
         if acls is None:
             return [open_source("has no authorizer")]
@@ -140,17 +169,18 @@ class Access:
 def _acl_requests(run: pb.LinkRun, acls: Collection[Acl]) -> list[pb.CopyAccessRequest]:
     """Splits ACLs into requests by their hash, so that a change of one ACL changes one request."""
     size_bytes = sum(
-        len(f"{acl.resource_name}{acl.principal}{acl.host}".encode()) + 16 for acl in acls
+        len(f"{acl.resource_name}{acl.principal}{acl.host}".encode()) + _ACL_OVERHEAD_BYTES
+        for acl in acls
     )
-    count = size_bytes // _ACL_BYTES_PER_REQUEST + 1
+    part_count = size_bytes // _ACL_BYTES_PER_REQUEST + 1
     parts = defaultdict(list)
     for acl in acls:
-        parts[part_of(acl, count)].append(acl_to_pb(acl))
+        parts[part_of(acl, part_count)].append(acl_to_pb(acl))
     return [
         pb.CopyAccessRequest(
-            run=run, has_acls=True, acls=parts[part], acl_parts=count, acl_part=part
+            run=run, has_acls=True, acls=parts[part], acl_parts=part_count, acl_part=part
         )
-        for part in range(count)
+        for part in range(part_count)
     ]
 
 
@@ -182,12 +212,13 @@ async def list_acls(source: Source) -> list[Acl] | None:
     return acls
 
 
-def _chosen(
+def _acls_to_copy(
     listed: Collection[Acl], is_linked: Callable[[str], bool], notes: list[str]
 ) -> list[Acl]:
-    """Chooses the ACLs to copy: all but those of single topics that the link leaves out.
+    """Returns the ACLs to copy, sorted: all but those of single topics that the link leaves out.
 
-    The metadata service drops its fences.
+    ACLs that this cluster does not support are skipped, and reported in `notes`. The link's own
+    fences stay in the result, because the metadata service drops them.
     """
     acls, invalid = set(), set()
     for entry in listed:
@@ -203,8 +234,8 @@ def _chosen(
     return sorted(acls)
 
 
-async def _passwords(source: Source) -> list[str]:
-    """Returns a note about the SCRAM passwords, which Kafka never reveals."""
+async def _password_notes(source: Source) -> list[str]:
+    """Returns a note that SCRAM passwords are not copied, because Kafka never reveals them."""
     try:
         # An empty list also stands for all users. With null, Kafka fails to build its refusal.
         users = await source.ask(None, "describe_user_scram_credentials", users=())
@@ -215,7 +246,11 @@ async def _passwords(source: Source) -> list[str]:
     return named("passwords of SCRAM users", [result.user for result in users.results])
 
 
-async def _quotas(source: Source, notes: list[str]) -> dict[QuotaKey, float]:
+async def _read_quotas(source: Source, notes: list[str]) -> dict[QuotaKey, float]:
+    """Returns the source's client quotas, with each rate rounded up to a whole number.
+
+    Quotas that this cluster does not support are skipped, and reported in `notes`.
+    """
     response = await source.ask(None, "describe_client_quotas", components=(), strict=False)
     if response.error_code:
         raise refusal("DescribeClientQuotas", response.error_code)

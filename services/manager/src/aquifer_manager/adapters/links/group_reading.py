@@ -1,4 +1,8 @@
-"""Reads the offsets and the members of the source's groups."""
+"""Reads the committed offsets and the members of the groups in a link's source cluster.
+
+A group is *wanted* if the link's pattern of groups matches it. As in Kafka's responses, an offset
+of -1 means that the group has committed none.
+"""
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -16,7 +20,7 @@ from aquifer_manager.adapters.links.source import Source, refusal
 
 _GROUPS_PER_REQUEST: Final = 100
 _UNSTARTED: Final = -2
-"""See `CopiedOffset.offset`."""
+"""The `CopiedOffset.offset` of a share group that has yet to choose its start in a partition."""
 _WITHOUT_MEMBERS: Final = ("empty", "dead")
 _FIRST_OFFSETS_PER_REQUEST: Final = 10_000
 _FIRST_OFFSET_REQUESTS: Final = 10
@@ -36,12 +40,15 @@ class GroupOffset(NamedTuple):
 
 
 class GroupReading:
-    """What the coordinators have said about their groups and some topics.
+    """The result of asking each broker of the source once about the groups that it coordinates.
 
     Attributes:
+        offsets: The committed offsets in `topics`, the topics that the link copies.
+        denied: The groups that the link's user may not describe.
+        with_members: The groups that have members.
         workers: The groups of Kafka Connect that have members.
         finished: The partitions in which a share group has no open record.
-        unsettled: Says why an offset in a topic could not be read.
+        unsettled: By topic, why a wanted group's offset in that topic could not be read.
         types: The type of each listed group.
         assigned: Pairs of a wanted group and a topic that its members read.
         used: The topics in which each group has an offset or a member, whether or not they are linked.
@@ -70,7 +77,14 @@ class GroupReading:
     async def add(
         self, address: Address, resting: Collection[str], promoting: Mapping[str, int]
     ) -> None:
-        """Reads a broker's groups, except the `resting` ones. `promoting` has the numbers of partitions of topics."""
+        """Reads the groups that the broker at `address` coordinates, and adds them to the result.
+
+        Args:
+            resting: The groups that are only listed this time; their offsets and members are not
+                read.
+            promoting: The partition counts, by name, of the topics in which to ask for offsets that
+                an open transaction may hide.
+        """
         source = self._source
         listing = await source.ask(address, "list_groups")
         if listing.error_code:
@@ -79,25 +93,26 @@ class GroupReading:
         rows = [row for row in listing.groups if row.group_id not in resting]
         for is_share in (False, True):
             names = [row.group_id for row in rows if (type_of(row) == "share") == is_share]
-            self._take(await _fetch(source, address, names, is_share=is_share))
+            self._take(await _fetch_offsets(source, address, names, is_share=is_share))
         active = [row for row in rows if row.group_state.lower() not in _WITHOUT_MEMBERS]
         self.with_members.update(row.group_id for row in active)
         self.workers.update(row.group_id for row in active if row.protocol_type == "connect")
         wanted = [row for row in active if self._is_wanted(row.group_id)]
-        pairs = await assigned_topics(source, address, wanted)
-        self.assigned.update(pair for pair in pairs if pair[1] in self._topics)
-        for name, topic in pairs:
+        group_topics = await assigned_topics(source, address, wanted)
+        self.assigned.update(pair for pair in group_topics if pair[1] in self._topics)
+        for name, topic in group_topics:
             self.used[name].add(topic)
         consumers = {
             row.group_id for row in rows if row.protocol_type in ("", "consumer", "streams")
         }
-        elsewhere = {pair[0] for pair in pairs} - {
-            pair[0] for pair in pairs if pair[1] in promoting
+        reading_other_topics = {pair[0] for pair in group_topics} - {
+            pair[0] for pair in group_topics if pair[1] in promoting
         }
-        await self._ask_for_first_offsets(address, consumers - elsewhere, promoting)
+        await self._ask_for_first_offsets(address, consumers - reading_other_topics, promoting)
         await source.confirm(address)
 
     def _take(self, groups: Sequence[Any]) -> None:
+        """Adds the groups of an OffsetFetch or DescribeShareGroupOffsets response to the result."""
         for group in groups:
             name = group.group_id
             self.size += 1
@@ -105,39 +120,45 @@ class GroupReading:
                 self.size += 1
                 if row.error_code or offset.offset != -1:
                     self.used[name].add(topic)
-                if getattr(row, "lag", -1) == 0:
+                if getattr(row, "lag", -1) == 0:  # Only the rows of share groups have a lag.
                     self.finished.add((name, topic, row.partition_index))
             if is_denied(group):
                 self.denied.add(name)
             else:
+                # The errors of a group that the link does not copy are discarded.
                 unsettled = self.unsettled if self._is_wanted(name) else {}
-                _take_offsets(group, self._topics, self.offsets, unsettled)
+                _collect_offsets(group, self._topics, self.offsets, unsettled)
 
     async def _ask_for_first_offsets(
-        self, address: Address, names: Collection[str], promoting: Mapping[str, int]
+        self, address: Address, group_ids: Collection[str], promoting: Mapping[str, int]
     ) -> None:
-        """Names partitions without an offset, because Kafka otherwise omits a first one that an
-        open transaction is about to commit.
+        """Asks explicitly about each partition of `promoting` in which a group has no offset.
+
+        Unless a request names the partition, Kafka omits a group's first offset while an open
+        transaction is about to commit it. The number of requests is limited, and the groups that
+        were not reached are added to `unasked`.
         """
         if not promoting:
             return
         # Groups that have offsets only in other topics are the least likely, and come last.
-        others = self.used.keys() - {key[0] for key in self.offsets if key[1] in promoting}
-        order = sorted(
-            (name for name in names if self._is_wanted(name) and name not in self.denied),
-            key=lambda name: (name in others, name in self.used, name),
+        using_other_topics = self.used.keys() - {
+            key[0] for key in self.offsets if key[1] in promoting
+        }
+        ordered_groups = sorted(
+            (name for name in group_ids if self._is_wanted(name) and name not in self.denied),
+            key=lambda name: (name in using_other_topics, name in self.used, name),
         )
-        lacking = self._lacking(order, promoting)
+        missing = self._missing_keys(ordered_groups, promoting)
         for _ in range(_FIRST_OFFSET_REQUESTS):
-            if groups := _by_group(islice(lacking, _FIRST_OFFSETS_PER_REQUEST)):
+            if groups := _by_group(islice(missing, _FIRST_OFFSETS_PER_REQUEST)):
                 response = await self._source.ask(
                     address, "offset_fetch", groups=groups, require_stable=True
                 )
                 self._take(response.groups)
-        if key := next(lacking, None):
-            self.unasked.update(order[order.index(key[0]) :])
+        if key := next(missing, None):
+            self.unasked.update(ordered_groups[ordered_groups.index(key[0]) :])
 
-    def _lacking(self, names: Sequence[str], counts: Mapping[str, int]) -> Iterator[OffsetKey]:
+    def _missing_keys(self, names: Sequence[str], counts: Mapping[str, int]) -> Iterator[OffsetKey]:
         for name in names:
             for topic, count in counts.items():
                 keys = ((name, topic, number) for number in range(count))
@@ -158,9 +179,10 @@ def _by_group(keys: Iterable[OffsetKey]) -> list[dict[str, Any]]:
     ]
 
 
-async def _fetch(
+async def _fetch_offsets(
     source: Source, address: Address, names: Sequence[str], *, is_share: bool
 ) -> list[Any]:
+    """Asks a broker for all offsets of the named groups, and returns the responses' groups."""
     found = []
     for start in range(0, len(names), _GROUPS_PER_REQUEST):
         groups = [
@@ -176,10 +198,14 @@ async def _fetch(
 
 
 def _rows(group: Any) -> Iterator[tuple[str, Any, GroupOffset]]:
-    """Yields the topic, the row and the offset of each partition in a group of either response."""
+    """Yields the topic, the response's row and the offset for each partition of a group.
+
+    `group` is from a response to OffsetFetch or, for a share group, to DescribeShareGroupOffsets.
+    """
     for topic in group.topics:
         for row in topic.partitions:
-            if hasattr(topic, "topic_name"):
+            is_share_response = hasattr(topic, "topic_name")
+            if is_share_response:
                 start = row.start_offset if row.start_offset >= 0 else _UNSTARTED
                 yield topic.topic_name, row, GroupOffset(start, -1, "", is_share=True)
             else:
@@ -195,32 +221,40 @@ async def confirm_gone(source: Source, missing: Collection[OffsetKey], *, is_sha
     Raises:
         UnavailableError: No broker answers for one of the groups, or one has such an offset after all.
     """
-    pending, topics = sorted({key[0] for key in missing}), {key[1] for key in missing}
+    unconfirmed, topics = sorted({key[0] for key in missing}), {key[1] for key in missing}
     offsets: dict[OffsetKey, GroupOffset] = {}
     unsettled: dict[str, str] = {}
     for address in source.brokers.values():
         answered = set()
-        for group in await _fetch(source, address, pending, is_share=is_share):
+        for group in await _fetch_offsets(source, address, unconfirmed, is_share=is_share):
             if not group.error_code or group.error_code.name == "group_id_not_found":
-                _take_offsets(group, topics, offsets, unsettled)
+                _collect_offsets(group, topics, offsets, unsettled)
                 answered.add(group.group_id)
             elif is_denied(group):
                 raise refusal(_subject(group), group.error_code)
         if answered:
             await source.confirm(address)
-        pending = [name for name in pending if name not in answered]
-    if pending := pending or [key[0] for key in missing if key in offsets or key[1] in unsettled]:
+        unconfirmed = [name for name in unconfirmed if name not in answered]
+    # A group is also unconfirmed if it has a missing offset after all, or that could not be read.
+    if unconfirmed := unconfirmed or [
+        key[0] for key in missing if key in offsets or key[1] in unsettled
+    ]:
         raise UnavailableError(
-            f"the source has not listed the offsets of group {shortened(pending[0])!r}"
+            f"the source has not listed the offsets of group {shortened(unconfirmed[0])!r}"
         )
 
 
-def _take_offsets(
+def _collect_offsets(
     group: Any,
     topics: Collection[str],
     offsets: dict[OffsetKey, GroupOffset],
     unsettled: dict[str, str],
 ) -> None:
+    """Adds a group's committed offsets in `topics` to `offsets`.
+
+    A partition's error goes to `unsettled`, by topic. An error of the whole group is raised, unless
+    it says that the group does not exist.
+    """
     if group.error_code and group.error_code.name != "group_id_not_found":
         raise refusal(_subject(group), group.error_code)
     for topic, row, offset in _rows(group):

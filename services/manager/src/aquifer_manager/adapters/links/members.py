@@ -10,7 +10,7 @@ from aquifer_core.text.escaping import shortened
 from aquifer_manager.adapters.links.source import Source, refusal
 
 _GROUPS_PER_REQUEST: Final = 100
-_NO_FAILURES: Final = (
+_IGNORED_ERRORS: Final = (
     "group_id_not_found",
     "group_authorization_failed",  # OffsetFetch reports that.
     "topic_authorization_failed",  # The group reads a topic that the link cannot copy.
@@ -20,7 +20,11 @@ _NO_FAILURES: Final = (
 async def assigned_topics(
     source: Source, coordinator: Address, listed: Sequence[Any]
 ) -> set[tuple[str, str]]:
-    """Returns pairs of a group and a topic. `listed` has rows of the coordinator's response to ListGroups."""
+    """Returns a pair of group and topic for each topic that a member of the `listed` groups reads.
+
+    `listed` has rows of the coordinator's response to ListGroups. Each type of group is described
+    by a request of its own. Classic groups that are not consumers are skipped.
+    """
     found: set[tuple[str, str]] = set()
     by_request = defaultdict(list)
     for row in listed:
@@ -31,15 +35,15 @@ async def assigned_topics(
     for request, names in by_request.items():
         is_classic = request == "describe_groups"
         for start in range(0, len(names), _GROUPS_PER_REQUEST):
-            some = {
+            fields = {
                 "groups" if is_classic else "group_ids": names[start : start + _GROUPS_PER_REQUEST]
             }
             response = await source.ask(
-                coordinator, request, include_authorized_operations=False, **some
+                coordinator, request, include_authorized_operations=False, **fields
             )
             for group in response.groups:
                 code = group.error_code
-                if code and code.name not in _NO_FAILURES:
+                if code and code.name not in _IGNORED_ERRORS:
                     raise refusal(f"DescribeGroups of {shortened(group.group_id)!r}", code)
                 for member in group.members:
                     topics = _topics(group, member, request)
@@ -53,6 +57,7 @@ def type_of(listed: Any) -> str:
 
 
 def _topics(group: Any, member: Any, request: str) -> set[str]:
+    """Returns the topics that a group's member reads. `request` names the request that described it."""
     if request == "streams_group_describe":
         parts = group.topology.subtopologies if group.topology else None
         return {topic for part in parts or () for topic in part.source_topics}

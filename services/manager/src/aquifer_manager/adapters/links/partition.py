@@ -1,4 +1,14 @@
-"""Copies one partition of a link, a segment at a time."""
+"""Copies one partition from a link's source cluster, a segment at a time.
+
+The *copy* is the partition in this cluster, and its *extent* is its range of offsets. *Decided*
+records are those below the source's last stable offset. A *step* is one turn of work, which stores
+at most one segment.
+
+The copy is *confirmed* while the source is known to have the same history, and has *diverged* if
+the source has lost or replaced copied records. It is *doubtful* if compaction at the source may
+have removed a tombstone before it was copied. A *comparison*, or second reading, then reads both
+sides again to find out whether the copy is *outdated* and must be made anew.
+"""
 
 import asyncio
 import math
@@ -52,11 +62,11 @@ logger = structlog.get_logger(__name__)
 SEGMENT_BYTES: Final = 32 << 20
 """With its last fetch, a segment takes the storage service one request, and its default budget has room for four."""
 
-_FEW: Final = 10_000
+_FEW_OFFSETS: Final = 10_000
 _INLINE_BYTES: Final = 16 << 10
-"""Less than this costs less to add than a thread does."""
+"""Batches are added to a segment below this size without a thread, which would cost more."""
 _RETRY_S: Final = 5.0
-_COMPARISON_PAUSE: Final = 10
+_COMPARISON_PAUSE_FACTOR: Final = 10
 """After a second reading, the next one waits this many times as long, unless a promotion needs it."""
 
 
@@ -65,13 +75,14 @@ class PartitionCopy:
 
     Attributes:
         extent: The copy's bounds; None until they are read.
-        seen: The source's log; None until it is read.
+        seen: The source's log as it was last listed, at `seen_ms`; None until it is read.
+        listing, copying: The latest failure to list the source's offsets, and to take a step.
         steps: The number of tasks that take its steps, or wait to.
         written_offset: The last offset of a producer's batch that this manager has copied; -1 if there is none.
         is_stale: The database may have other bounds or gaps than `extent`.
         is_held: A promotion wants no further segment.
         is_doubtful: The source may have removed a tombstone before it was copied.
-        is_outdated: A second reading has shown that it did.
+        is_outdated: A comparison has shown that the copy lacks such a tombstone.
         has_diverged: The source was found to lack records of the copy, and has not shown them since.
     """
 
@@ -95,11 +106,13 @@ class PartitionCopy:
         self._checked_epoch: int | None = None
         self._first_start: int | None = None
         self._completeness = Completeness(earlier.complete_ms)
+        # True until `observe` has decided whether an earlier manager left the copy doubtful.
         self._is_inherited = True
+        # The copy is known to have missed no tombstone as of `_safe_ms`.
         self._safe_ms = self._compared_ms = self._comparison_due_ms = 0
         self._comparison: Comparison | None = None
         self._stepped_for: SourceLog | None = None
-        self._stepped_s = self._copied_s = -math.inf
+        self._stepped_s = self._caught_up_s = -math.inf
 
     @property
     def is_busy(self) -> bool:
@@ -108,8 +121,10 @@ class PartitionCopy:
 
     @property
     def complete_ms(self) -> int:
-        """See `TopicProgress`. It stands still while the copy is doubtful, which passes the doubt
-        on to the next manager.
+        """The time at which the source had no record that the copy lacks; 0 if that is unknown.
+
+        It stands still while the copy is doubtful, which passes the doubt on to the next manager
+        through `TopicProgress`.
         """
         return self._completeness.complete_ms
 
@@ -122,13 +137,16 @@ class PartitionCopy:
 
     @property
     def has_all(self) -> bool:
-        """Whether the copy has the decided records of `seen`, no deleted ones, and the same history."""
+        """Whether the copy is complete and free of doubt, as of the source's last listing.
+
+        It then has all decided records, none that the source has deleted, and the same history.
+        """
         seen, extent = self.seen, self.extent
         return (
             seen is not None
             and extent is not None
             and not (self.copying.cause or self._is_inherited or self.is_doubtful)
-            and not self._is_unchecked(seen, extent)
+            and not self._needs_confirmation(seen, extent)
             and extent.start_offset >= seen.start
             and extent.end_offset >= seen.stable
         )
@@ -137,7 +155,9 @@ class PartitionCopy:
     def is_confirmed(self) -> bool:
         """Whether the source, as it was last seen, is known to have the copy's history."""
         seen, extent = self.seen, self.extent
-        return seen is not None and extent is not None and not self._is_unchecked(seen, extent)
+        return (
+            seen is not None and extent is not None and not self._needs_confirmation(seen, extent)
+        )
 
     @property
     def has_open_transaction(self) -> bool:
@@ -151,11 +171,18 @@ class PartitionCopy:
     def observe(
         self, log: SourceLog | AquiferError, at_ms: int, configs: LinkedConfigs | None
     ) -> None:
-        """Takes what the source has said after a time."""
+        """Records the source's offsets, or the error of listing them. The listing began at `at_ms`.
+
+        The first call that has the configs and the extent also decides whether the copy is
+        doubtful. After a failed listing, the copy must be confirmed again.
+        """
         if self._is_inherited and configs is not None and self.extent is not None:
             # Another manager may have read a compacted range after its last report.
             has_records = self.extent.start_offset < self.extent.end_offset
-            self.is_doubtful, self._is_inherited = has_records and self._is_too_late(configs), False
+            self.is_doubtful, self._is_inherited = (
+                has_records and self._may_have_missed_tombstone(configs),
+                False,
+            )
         error = log if isinstance(log, AquiferError) else None
         if self.listing.cause and not error:
             self.doubt_history()
@@ -168,14 +195,14 @@ class PartitionCopy:
             self._note_progress()
 
     def doubt_history(self) -> None:
-        """Has the copy's last batch confirmed again.
+        """Makes the next step compare the copy's last batch with the source's again.
 
         A source that was away may be back from a backup, with the same leader epoch.
         """
         self._checked_epoch = None
 
     def adopt(self, extent: SourceRange) -> None:
-        """Takes the copy's bounds."""
+        """Sets the copy's extent to the one that was read from the database."""
         if self.extent is not None and extent.end_offset != self.extent.end_offset:
             self._checked_epoch = None  # This manager has not written that end.
         self.extent = extent
@@ -183,9 +210,12 @@ class PartitionCopy:
             self._completeness.complete_ms = self._context.clock.now_ms()
 
     def is_due(self, delay_s: float, *, is_hurried: bool) -> bool:
-        """Whether to take a step now.
+        """Returns whether to take a step now.
 
-        `delay_s` is the shortest time between two segments, unless a promotion is waiting.
+        A step is due to retry after a failure, to follow the source's log start, to confirm the
+        copy, to copy new records, or to compare a doubtful copy. `delay_s` is the shortest time
+        between two segments. `is_hurried` means that a promotion is waiting, which cancels that
+        delay and the pause between comparisons.
         """
         if is_hurried:
             delay_s = self._comparison_due_ms = 0
@@ -201,23 +231,32 @@ class PartitionCopy:
             return False
         if self.copying.cause:
             return now_s - self._stepped_s >= min(delay_s, _RETRY_S)
-        has_moved = seen.start > extent.start_offset or self._is_unchecked(seen, extent)
-        is_comparing = self._comparison is not None or extent.end_offset >= seen.stable
-        has_more = extent.end_offset < seen.stable and now_s - self._copied_s >= delay_s
-        return has_moved or has_more or (is_comparing and self._must_compare())
+        source_has_changed = seen.start > extent.start_offset or self._needs_confirmation(
+            seen, extent
+        )
+        may_compare = self._comparison is not None or extent.end_offset >= seen.stable
+        has_more = extent.end_offset < seen.stable and now_s - self._caught_up_s >= delay_s
+        return source_has_changed or has_more or (may_compare and self._must_compare())
 
     def lacks_little(self, configs: LinkedConfigs) -> bool:
         """Whether the next step only has a few records to copy, which are probably on the leader's disk."""
         seen, extent = self.seen, self.extent
         if not (seen and extent and self.is_confirmed) or self.is_doubtful or self.copying.cause:
             return False
-        is_local = not configs.is_tiered or self._copied_s > -math.inf
-        return is_local and max(seen.start, seen.stable - _FEW) <= extent.end_offset < seen.stable
+        is_local = not configs.is_tiered or self._caught_up_s > -math.inf
+        return (
+            is_local
+            and max(seen.start, seen.stable - _FEW_OFFSETS) <= extent.end_offset < seen.stable
+        )
 
     async def step(
         self, source: Source, configs: LinkedConfigs, fetched: Fetched | None = None
     ) -> bool:
-        """Follows the source's log start, and copies at most one segment. Returns whether another is due at once."""
+        """Takes a step: follows the source's log start, and copies at most one segment.
+
+        `fetched` has the missing records if a shared fetch has already read them. A failure is
+        recorded in `copying`, and not raised. Returns whether another step is due at once.
+        """
         clock, seen = self._context.clock, fetched.log if fetched else self.seen
         assert seen is not None
         self._stepped_for, self._stepped_s = seen, clock.monotonic_s()
@@ -242,48 +281,59 @@ class PartitionCopy:
         await self._known_end(extent)
 
     async def cut_off(self) -> tuple[int, int]:
-        """Prepares a forced promotion.
+        """Ends the copy where it is, for a forced promotion.
 
-        Returns the end of the copied offsets, and how many transactions it has aborted there.
+        Transactions that are open at the copy's end are aborted in a last segment. Unfinished
+        uploads beyond that end are deleted, because a rebuild would prefer them to the records that
+        get their offsets after the promotion.
 
-        Uploads beyond that end are deleted, because a rebuild would prefer them to the records that
-        get their offsets.
+        Returns:
+            The end of the copied offsets, and the number of aborted transactions.
         """
         parts, extents = self._context.parts, self._context.extents
-        extent, beyond, last = await extents.answer(self.where), [], None
+        extent, unfinished, last_finished = await extents.answer(self.where), [], None
         async with closing(parts.metadata.list_remote_log_segments(self.where)) as listing:
             async for segment in listing:
                 if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
-                    last = segment if last is None or segment.end_offset > last.end_offset else last
+                    last_finished = (
+                        segment
+                        if last_finished is None or segment.end_offset > last_finished.end_offset
+                        else last_finished
+                    )
                 elif segment.end_offset >= extent.end_offset:
-                    beyond.append(segment)
-        for segment in beyond:
+                    unfinished.append(segment)
+        for segment in unfinished:
             await parts.deletion.roll_back(segment)
-        # One of them may have been finished instead.
+        # An upload may have finished before its rollback, which moves the copy's end.
         self.adopt(extent := await extents.answer(self.where))
         is_end_lost = has_lost_end(extent)
         if not is_end_lost:
             end = await self._known_end(extent)
-        elif last is None or last.end_offset < extent.start_offset:
+        elif last_finished is None or last_finished.end_offset < extent.start_offset:
             end = CopyEnd(offset=extent.end_offset)
         else:
             # The outcomes of the transactions that were open before the gap are lost with it.
-            end = replace(await self._end_of(last), offset=extent.end_offset)
+            end = replace(await self._end_of(last_finished), offset=extent.end_offset)
         if end.transactions or is_end_lost:
             with parts.scratch() as file:
-                closure = NextSegment(extent.start_offset, end, extent.last_epoch, file)
-                closure.abort_transactions(extent.leader_epoch, parts.clock.now_ms())
-                if not closure.size_bytes:
+                closing_segment = NextSegment(extent.start_offset, end, extent.last_epoch, file)
+                closing_segment.abort_transactions(extent.leader_epoch, parts.clock.now_ms())
+                if not closing_segment.size_bytes:
                     # The promoted log continues after its last segment, and must not use the lost offsets again.
-                    closure.fill(extent.end_offset + 1, extent.leader_epoch)
-                await self._store(closure, extent)
+                    closing_segment.fill(extent.end_offset + 1, extent.leader_epoch)
+                await self._store(closing_segment, extent)
         return extent.end_offset, len(end.transactions)
 
-    def _is_unchecked(self, seen: SourceLog, extent: SourceRange) -> bool:
+    def _needs_confirmation(self, seen: SourceLog, extent: SourceRange) -> bool:
+        """Returns whether the copy's history must be checked against the source's.
+
+        That is so after a divergence, if the source's log ends before the copy's, and if the copy
+        has records that were not checked in the source's present leader epoch.
+        """
         has_records = extent.start_offset < extent.end_offset
         is_other_leader = self._checked_epoch != seen.partition.leader_epoch
-        is_doubtful = self.has_diverged or seen.end < extent.end_offset
-        return is_doubtful or (has_records and is_other_leader)
+        may_have_diverged = self.has_diverged or seen.end < extent.end_offset
+        return may_have_diverged or (has_records and is_other_leader)
 
     def _note_progress(self) -> None:
         if self.extent and self.is_confirmed and not (self._is_inherited or self.is_doubtful):
@@ -292,16 +342,23 @@ class PartitionCopy:
     def _must_compare(self) -> bool:
         return self.is_doubtful and self._context.clock.now_ms() >= self._comparison_due_ms
 
-    def _is_too_late(self, configs: LinkedConfigs) -> bool:
+    def _may_have_missed_tombstone(self, configs: LinkedConfigs) -> bool:
         safe_ms = max(self._safe_ms, self.complete_ms)
         return may_have_missed(configs.tombstone_ms, safe_ms, self._context.clock.now_ms())
 
     async def _step(
         self, source: Source, seen: SourceLog, configs: LinkedConfigs, fetched: Fetched | None
     ) -> bool:
+        """Confirms the copy, follows the source's log start, and then copies or compares records.
+
+        Returns whether another step is due at once.
+
+        Raises:
+            DivergedError: The source has lost or replaced records of the copy.
+        """
         context = self._context
         self.adopt(extent := await context.extents.answer(self.where))
-        if self._is_unchecked(seen, extent):
+        if self._needs_confirmation(seen, extent):
             divergence = await self._divergence(source, seen, extent, configs)
             self.has_diverged = bool(divergence)
             if divergence:
@@ -324,27 +381,36 @@ class PartitionCopy:
         configs: LinkedConfigs,
         extent: SourceRange,
     ) -> bool:
-        """Copies the next segment. Returns whether there is more to do."""
+        """Reads and stores the next segment. Returns whether another step is due at once.
+
+        That is so if the source has further decided records, or if a comparison has begun.
+        """
         context = self._context
         if extent.start_offset == extent.end_offset:
+            # An empty copy has no value whose tombstone it could miss.
             self._safe_ms, self.is_doubtful = context.clock.now_ms(), False
         end = await self._known_end(extent)
         with context.parts.scratch() as file:
             segment = NextSegment(extent.start_offset, end, extent.last_epoch, file)
             is_compacted = await self._read(source, reader, seen, segment)
-            self.is_doubtful |= is_compacted and self._is_too_late(configs)
+            self.is_doubtful |= is_compacted and self._may_have_missed_tombstone(configs)
             if not segment.size_bytes:
                 return False
             await self._store(segment, extent)
         if segment.end.offset < seen.stable:
             return True
-        self._copied_s = context.clock.monotonic_s()
-        if self._must_compare():  # A busy source would otherwise always have more to copy first.
+        self._caught_up_s = context.clock.monotonic_s()
+        # The comparison begins here, because a busy source would always have more to copy first.
+        if self._must_compare():
             self._comparison = Comparison(extent.start_offset, context.clock.now_ms())
         return self._comparison is not None
 
     async def _compare(self, reader: SourceReader, seen: SourceLog, extent: SourceRange) -> bool:
-        """Goes on with the second reading of a doubtful copy. Returns whether there is more to do."""
+        """Starts or continues the comparison of a doubtful copy with the source.
+
+        When the comparison ends, it sets `is_outdated` or clears the doubt. Returns whether another
+        step is due at once.
+        """
         parts = self._context.parts
         comparison = self._comparison = self._comparison or Comparison(0, parts.clock.now_ms())
         comparison.offset = max(comparison.offset, extent.start_offset)
@@ -363,19 +429,22 @@ class PartitionCopy:
         if not has_ended:
             return True
         if comparison.has_doubt and seen_ms <= self._compared_ms:
-            return False  # A successor can be newer than the end that was seen.
+            # A record that replaces a removed value may lie beyond the source's end as it was
+            # listed, so the result waits for a listing that is newer than the compared records.
+            return False
         now_ms, self._comparison = parts.clock.now_ms(), None
         self.is_outdated = self.is_doubtful = comparison.is_outdated(extent.start_offset)
         self._safe_ms = comparison.began_ms
-        self._comparison_due_ms = now_ms + _COMPARISON_PAUSE * (now_ms - comparison.began_ms)
+        self._comparison_due_ms = now_ms + _COMPARISON_PAUSE_FACTOR * (now_ms - comparison.began_ms)
         return False
 
     async def _divergence(
         self, source: Source, seen: SourceLog, extent: SourceRange, configs: LinkedConfigs
     ) -> str:
-        """Says how the source's log differs from the copy at its last record, or returns an empty text.
+        """Returns how the source's log differs from the copy at the copy's last record, or "".
 
-        Fetches name the same leader epoch, so the result holds for them.
+        The check uses the leader epoch of `seen`. Fetches name that same epoch, so the result holds
+        for them too.
         """
         leader_epoch = seen.partition.leader_epoch
         has_last = is_comparable(extent, seen.start) and extent.last_epoch <= leader_epoch
@@ -397,29 +466,38 @@ class PartitionCopy:
     async def _has_last_batch(
         self, source: Source, seen: SourceLog, extent: SourceRange, configs: LinkedConfigs
     ) -> bool:
-        """Compares the copy's last batch with the source's, because a cluster that was restored
-        uses its leader epochs again.
+        """Returns whether the source's batch at the copy's last offset may be the copied one.
+
+        Comparing leader epochs is not enough, because a restored cluster uses its epochs again.
         """
         context, offset = self._context, extent.end_offset - 1
         reader = SourceReader(context, source, seen, configs)
-        while (theirs := await reader.read(offset, extent.last_epoch)) is None:
+        while (source_data := await reader.read(offset, extent.last_epoch)) is None:
             continue  # The fetch has waited for the source's quota.
         read = context.parts.storage.fetch_records(await self._last_segment(extent), offset, 1)
         async with closing(read) as pieces:
-            ours = b"".join([piece async for piece in pieces])
+            copied_data = b"".join([piece async for piece in pieces])
         return all(
             map(
-                may_be_same_batch, islice(iter_batches(ours), 1), iter_batches(theirs), strict=False
+                may_be_same_batch,
+                islice(iter_batches(copied_data), 1),
+                iter_batches(source_data),
+                strict=False,
             )
         )
 
     async def _raise_start(
         self, offset: int, extent: SourceRange, configs: LinkedConfigs
     ) -> SourceRange:
+        """Raises the copy's log start to `offset`, the source's, and returns the new extent.
+
+        Offsets that the source's retention deleted before they were copied are added to
+        `expired_offsets`.
+        """
         await self._context.service.extend_linked_log(
             run=self._context.run, topic_id_partition=tip_to_pb(self.where), log_start_offset=offset
         )
-        # What was gone before the link began does not count.
+        # Offsets that were gone before the link began do not count as expired.
         reached = extent.end_offset or self._first_start or 0
         if configs.expires and offset > reached:
             self.expired_offsets += offset - reached
@@ -439,9 +517,9 @@ class PartitionCopy:
         return UnavailableError(f"{cause}; see `aquifer scrub {shell_arguments(self.where.topic)}`")
 
     async def _known_end(self, extent: SourceRange) -> CopyEnd:
-        """Returns the state at the copy's end.
+        """Returns the leader epochs and open transactions at the copy's end.
 
-        It is read from the last segment unless this manager has written that.
+        They are read from the last segment, unless this manager already has them for that offset.
         """
         if self._end is None or self._end.offset != extent.end_offset:
             self._end = None
@@ -453,6 +531,7 @@ class PartitionCopy:
         return self._end
 
     async def _end_of(self, segment: RemoteLogSegmentMetadata) -> CopyEnd:
+        """Reads the leader epochs and open transactions at a segment's end from its indexes."""
         storage = self._context.parts.storage
         try:
             epochs = await storage.fetch_index(segment, IndexType.LEADER_EPOCH)
@@ -470,9 +549,10 @@ class PartitionCopy:
     async def _read(
         self, source: Source, reader: SourceReader, seen: SourceLog, segment: NextSegment
     ) -> bool:
-        """Fills a segment until it is full or has the decided records.
+        """Adds the source's batches to `segment` until it is full or has all decided records.
 
-        Returns whether compaction has removed a record from that range.
+        If the source has no batch that an empty segment can take, a batch without records covers
+        the offsets. Returns whether compaction has removed a record from the segment's range.
         """
         is_compacted = False
         while (
@@ -492,6 +572,8 @@ class PartitionCopy:
                 is_compacted |= segment.add(data, seen.stable)
             elif data:
                 is_compacted |= await asyncio.to_thread(segment.add, data, seen.stable)
+            # Either the source has no further batch, or its next one does not fit this segment.
+            # `data` is None if the source has throttled the link, and the loop then reads again.
             if data == b"" or segment.beyond is not None:
                 if not segment.size_bytes:
                     until = min(segment.beyond or seen.stable, offset + MAX_FILLED)
@@ -502,9 +584,10 @@ class PartitionCopy:
         return is_compacted
 
     async def _store(self, segment: NextSegment, extent: SourceRange) -> None:
-        """Uploads a segment and makes it the log's last.
+        """Uploads a segment, and appends it to the copy.
 
-        After any failure it is rolled back, which metadata refuses if it was finished.
+        After any failure the segment is rolled back, which the metadata service refuses if the
+        segment was finished after all.
         """
         parts = self._context.parts
         metadata, data = segment.finish(self.where, parts.clock.now_ms())

@@ -105,7 +105,7 @@ class LinkContext:
     async def _finish(self, updates: Sequence[RemoteLogSegmentMetadataUpdate]) -> list[None]:
         finished = map(segment_update_to_pb, updates)
         await self.service.finish_linked_segments(run=self.run, finished=finished)
-        # While every upload slot is busy, waiting costs nothing and makes the next batch larger.
+        # Other partitions keep the uploads busy during this wait, and the next batch gets larger.
         if self.uploads.locked():
             await asyncio.sleep(_GATHER_S)
         return [None] * len(updates)

@@ -1,4 +1,9 @@
-"""Decides when the topics of a promotion are final, and seals them."""
+"""Decides when the linked topics of a promotion have all their records, and seals them.
+
+A promotion makes a link's topics, the *copies*, writable in this cluster. To *seal* a copy is to
+end it at its last copied offset. An *item* is a checklist entry that stands in the way, and a
+*passing* item is one that clears by itself.
+"""
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
@@ -29,12 +34,12 @@ logger = structlog.get_logger(__name__)
 
 _LAST_COPIES_MS: Final = 10_000
 """How long a forced promotion goes on copying from a source that responds."""
-_AT_ONCE: Final = 16
-_RELOADS: Final = 64
+_CUT_OFFS_AT_ONCE: Final = 16
+_RELOADS_AT_ONCE: Final = 64
 _MAX_STRANDED: Final = 20
 _SEAL_S: Final = 60.0
 _LOOK_S: Final = 0.005
-"""While uploads are queued, the pause between two looks at the source is this for each of them."""
+"""Each queued upload adds this time to the pause between two looks at the source."""
 _MAX_LOOK_S: Final = 10.0
 
 
@@ -72,6 +77,7 @@ class Promotion:
         self._topics = topics
         self._since_ms = context.clock.now_ms()
         self._advanced_s = -math.inf
+        # Where each partition of the source ended when this request first saw it.
         self._first_ends: dict[PartitionCopy, int] = {}
 
     @property
@@ -107,14 +113,14 @@ class Promotion:
                 Item(Check.LINK, f"the link has no copy of {min(gone)!r}", "name the other topics")
             ]
         if self.request.only_copies:
-            items = shortlist([*others, *self._lacking(chosen, at_ms)])
+            items = shortlist([*others, *self._catch_up_items(chosen, at_ms)])
             self.review = pb.Review(items=map(item_to_pb, items))
             return items
         others = shortlist(others, self.request.accepted)
         if self.request.force and chosen and not self.is_dry_run:
             return await self._force(chosen, others, has_source=source is not None)
         late = await self._late_writes(source, chosen) if self.request.expects_no_writes else []
-        items = [*late, *items_of(chosen), *self._unread(source, at_ms)]
+        items = [*late, *items_of(chosen), *self._undescribed_items(source, at_ms)]
         self.is_ripe = not items or self.is_dry_run
         stranded = [row for row in self._topics.watched(self.names) if row.lag]
         items = shortlist([*others, *items])
@@ -132,48 +138,62 @@ class Promotion:
         if not was_ripe or any(partition.is_busy for partition in _partitions(chosen)):
             return [passing("the source is read a last time")]
         if not (items := await _unfinished(chosen) or await self._look_again(source, chosen)):
-            await self._seal(list(map(_final, chosen)))
+            await self._seal(list(map(_final_topic, chosen)))
         self.review = pb.Review(items=map(item_to_pb, shortlist(items)))
         return items
 
-    def _lacking(self, chosen: Sequence[TopicCopy], at_ms: int) -> Iterator[Item]:
-        """The items for the decided records that the source had at the first look, and that the copy lacks."""
+    def _catch_up_items(self, chosen: Sequence[TopicCopy], at_ms: int) -> Iterator[Item]:
+        """Yields an item for each topic that has not caught up with the source.
+
+        The target is the last stable offset that each partition had at this request's first look,
+        which is recorded here. `at_ms` is when the present look began.
+        """
         for copy in chosen:
-            count = 0
+            missing_offsets = 0
             for one in copy.partitions:
                 if one.seen and one.seen_ms >= at_ms:
                     self._first_ends.setdefault(one, one.seen.stable)
                 if one.extent and one in self._first_ends:
-                    count += max(0, self._first_ends[one] - one.extent.end_offset)
+                    missing_offsets += max(0, self._first_ends[one] - one.extent.end_offset)
             if cause := copy.problem():
                 yield Item.of_failure(cause, Check.RECORDS).about(copy.name)
             elif not all(one.extent and one in self._first_ends for one in copy.partitions):
                 yield passing("it has not been read at the source yet").about(copy.name)
             elif item := copy.damage():
                 yield item.about(copy.name)
-            elif count:
-                yield passing(f"{count:,} offsets have not arrived").about(copy.name)
+            elif missing_offsets:
+                yield passing(f"{missing_offsets:,} offsets have not arrived").about(copy.name)
             elif not all(one.is_confirmed for one in copy.partitions):
                 yield passing("its last records are compared with the source's").about(copy.name)
 
     async def _late_writes(self, source: Source | None, chosen: Sequence[TopicCopy]) -> list[Item]:
-        """The item for records beyond the ends of the first look.
+        """Returns an item that names the partitions which were written to after the first look.
 
-        Markers do not count, because a fence lets transactions end.
+        The first look's end offsets are recorded here. Transaction markers do not count as writes,
+        because a fence at the source still lets transactions end.
         """
-        new = {
-            one.seen.partition: one
-            for one in _partitions([copy for copy in chosen if copy.source])
-            if one.seen and one not in self._first_ends
+        without_first_end = {
+            partition.seen.partition: partition
+            for partition in _partitions([copy for copy in chosen if copy.source])
+            if partition.seen and partition not in self._first_ends
         }
         if source is not None:
-            ends = await source.written_ends(new)
-            self._first_ends |= {new[key]: end for key, end in ends.items() if isinstance(end, int)}
-        late = (one.where for one, end in self._first_ends.items() if one.written_offset >= end)
+            ends = await source.written_ends(without_first_end)
+            self._first_ends |= {
+                without_first_end[key]: end for key, end in ends.items() if isinstance(end, int)
+            }
+        late = (
+            partition.where
+            for partition, end in self._first_ends.items()
+            if partition.written_offset >= end
+        )
         return running_producers([f"{where.topic}-{where.partition}" for where in late])
 
-    def _unread(self, source: Source | None, at_ms: int) -> list[Item]:
-        """The items for the promoted topics that a source which responds has not described."""
+    def _undescribed_items(self, source: Source | None, at_ms: int) -> list[Item]:
+        """Returns an item for the promoted topics that the look at `at_ms` could not describe.
+
+        It applies only if the source responds, and all requested topics are already promoted.
+        """
         rows = self._topics.watched(self.names) if source and not self.chosen else ()
         names = [row.name for row in rows if row.seen_ms < at_ms]
         texts = named("the source does not describe all partitions of", names)
@@ -183,9 +203,10 @@ class Promotion:
         ]
 
     async def _look_again(self, source: Source, chosen: Sequence[TopicCopy]) -> list[Item]:
-        """Returns what stands in the way now.
+        """Lists the source's offsets a last time, and returns the items that stand in the way.
 
-        The other checks take time, in which the source and the copy's bounds may have changed.
+        The other checks take time, in which the source and the copy's bounds may have changed. A
+        leader whose log extends beyond its high watermark also yields an item.
         """
         at_ms = self._context.clock.now_ms()
         partitions = [one for copy in chosen if copy.source for one in copy.source.partitions]
@@ -204,8 +225,14 @@ class Promotion:
         ]
 
     async def _force(
-        self, chosen: Sequence[TopicCopy], others: Sequence[Item], *, has_source: bool
+        self, chosen: Sequence[TopicCopy], other_items: Sequence[Item], *, has_source: bool
     ) -> list[Item]:
+        """Advances a forced promotion. Returns what it waits for, or nothing once it has sealed.
+
+        While the source responds, copying goes on for up to `_LAST_COPIES_MS`. The partitions are
+        then held, and cut off once their uploads have ended. `other_items` are the open items that
+        are not about the logs; the first is recorded as overridden.
+        """
         is_early = self._context.clock.now_ms() - self._since_ms < _LAST_COPIES_MS
         behind = [
             copy.name
@@ -221,12 +248,12 @@ class Promotion:
             return [passing("the last uploads end")]
         finals = []
         for copy in chosen:
-            overridden = [*others[:1], *(copy.items() if has_source else ())]
+            overridden = [*other_items[:1], *(copy.items() if has_source else ())]
             cuts = []
-            for start in range(0, len(copy.partitions), _AT_ONCE):
-                some = copy.partitions[start : start + _AT_ONCE]
-                cuts += await gather_all(partition.cut_off() for partition in some)
-            final = pb.FinalTopic(topic=_promoted(copy, [end for end, _ in cuts]))
+            for start in range(0, len(copy.partitions), _CUT_OFFS_AT_ONCE):
+                batch = copy.partitions[start : start + _CUT_OFFS_AT_ONCE]
+                cuts += await gather_all(partition.cut_off() for partition in batch)
+            final = pb.FinalTopic(topic=_promoted_topic(copy, [end for end, _ in cuts]))
             final.topic.losses.extend(self._losses(copy, cuts, overridden))
             finals.append(final)
         await self._seal(finals)
@@ -235,7 +262,13 @@ class Promotion:
     def _losses(
         self, copy: TopicCopy, cuts: Sequence[tuple[int, int]], overridden: Sequence[Item]
     ) -> list[str]:
-        """Says what a forced promotion leaves behind."""
+        """Returns texts that say what a forced promotion of a topic leaves behind.
+
+        Args:
+            cuts: For each partition, the end of its copied offsets and the number of transactions
+                that were aborted there.
+            overridden: The checklist items that the promotion ignores.
+        """
         missing = [
             f"{offsets_text(range(end, seen.end))} of partition {partition.where.partition}"
             for partition, (end, _) in zip(copy.partitions, cuts, strict=True)
@@ -279,12 +312,16 @@ class Promotion:
 
 
 async def _unfinished(chosen: Sequence[TopicCopy]) -> list[Item]:
-    """Names the copies that end inside a transaction although the source has none open, as after
-    the loss of a marker there.
+    """Returns an item for each partition whose copy ends inside a transaction.
+
+    The caller has found no open transaction at the source, so the source must have lost the
+    outcome, as after the loss of a marker there.
     """
     partitions = _partitions(chosen)
-    for start in range(0, len(partitions), _RELOADS):
-        await gather_all(partition.reload() for partition in partitions[start : start + _RELOADS])
+    for start in range(0, len(partitions), _RELOADS_AT_ONCE):
+        await gather_all(
+            partition.reload() for partition in partitions[start : start + _RELOADS_AT_ONCE]
+        )
     return [
         Item(
             Check.TRANSACTIONS,
@@ -306,17 +343,17 @@ def item_to_pb(item: Item) -> pb.ChecklistItem:
     return pb.ChecklistItem(kind=item.kind, text=text, remedy=remedy, is_passing=item.is_passing)
 
 
-def _final(copy: TopicCopy) -> pb.FinalTopic:
+def _final_topic(copy: TopicCopy) -> pb.FinalTopic:
     extents = [partition.extent for partition in copy.partitions if partition.extent]
     ends = [extent.end_offset for extent in extents]
     return pb.FinalTopic(
-        topic=_promoted(copy, ends),
+        topic=_promoted_topic(copy, ends),
         start_offsets=[extent.start_offset for extent in extents],
         end_offsets=ends,
     )
 
 
-def _promoted(copy: TopicCopy, ends: Sequence[int]) -> pb.PromotedTopic:
+def _promoted_topic(copy: TopicCopy, ends: Sequence[int]) -> pb.PromotedTopic:
     return pb.PromotedTopic(
         name=copy.name,
         topic_id=copy.topic_id,

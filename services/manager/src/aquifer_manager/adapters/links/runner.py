@@ -1,5 +1,9 @@
-"""Runs one link in rounds: it reads the link's state, looks at the source, starts copies, advances
-a promotion, and reports.
+"""Runs one link, which copies the topics of a source cluster, in rounds.
+
+A round reads the link's state, looks at the source, advances a promotion, starts copies, and
+prepares a report. A *look* is one reading of the source's topics and offsets. Some looks also read
+the *details*: configs, group offsets and ACLs. A *problem* is the text of a failure, and is empty
+after a success. An *item* is a checklist entry that stands in the way of a promotion.
 """
 
 import asyncio
@@ -61,9 +65,14 @@ _ENTRY_S: Final = 0.001
 """The pause between two readings grows by this for each partition or offset in them, which bounds
 the load on both sides.
 """
+_ENTRIES_PER_TOPIC: Final = 10
+"""A topic's details count as this many entries."""
+_ENTRIES_PER_REPORT_ROW: Final = 4
+_EVERYTHING_PAUSE_FACTOR: Final = 10
 _CONTROL_TIMEOUT_S: Final = 10.0
 _FETCH_TIMEOUT_S: Final = 60.0
 _MAX_BLOCKERS: Final = 20
+_MAX_BLOCKER_CHARS: Final = 6000
 _ABSENCE_S: Final = 15.0
 """A look that is this late may have missed an outage of the source."""
 
@@ -81,7 +90,7 @@ class LinkRunner:
         self._settings = Settings(context)
         self._fenced, self._stored_fences = set[str](), set[str]()
         self._denied = DeniedTopics(context)
-        self._of_clients = Failure()
+        self._client_failure = Failure()
         self._source: Source | None = None
         self._copiers: Copiers | None = None
         self._connections = AsyncExitStack()
@@ -113,6 +122,10 @@ class LinkRunner:
         return self._promotion is not None and topic in self._promotion.names
 
     async def _round(self) -> None:
+        """Runs one round, and brings the next one forward during a promotion or after a change.
+
+        The round's report is sent by the next round's `_sync`.
+        """
         topics = self._topics
         try:
             await self._sync()
@@ -120,26 +133,29 @@ class LinkRunner:
             # The next claim stops this runner.
             logger.info("link_not_held", link=self._context.run.name)
             return
-        own_problem = await _failure(self._record())
+        manifest_problem = await _problem_of(self._record())
         promotion, at_ms = self._promotion, self._context.clock.now_ms()
-        is_due = self._context.clock.monotonic_s() >= self._look_due_s
+        is_look_due = self._context.clock.monotonic_s() >= self._look_due_s
         if promotion and promotion.is_uploading(self._context.clock.monotonic_s()):
             await asyncio.sleep(_HURRIED_ROUND_S)
             self._loop.wake()
             return
-        if is_due or promotion:
+        if is_look_due or promotion:
             await topics.refresh_copies()
-            self._source_problem = await _failure(self._look(promotion, is_due=is_due))
+            self._source_problem = await _problem_of(self._look(promotion, is_due=is_look_due))
             self._looked_s = self._context.clock.monotonic_s()
             self._context.reaches_source = not self._source_problem
-        blockers = [own_problem or "the promotion is stored in the bucket"] if topics.sealed else []
+        # Blockers tell the operator's command what its promotion is waiting for.
+        blockers = (
+            [manifest_problem or "the promotion is stored in the bucket"] if topics.sealed else []
+        )
         if promotion:
             items = await self._advance(promotion, at_ms)
             blockers = blockers if blockers and not promotion.chosen else list(map(str, items))
-        if is_due or promotion:
+        if is_look_due or promotion:
             self._start_copies()
-        if is_due or promotion or self._context.clock.monotonic_s() >= self._report_due_s:
-            self._report = self._reported(own_problem, blockers)
+        if is_look_due or promotion or self._context.clock.monotonic_s() >= self._report_due_s:
+            self._report = self._build_report(manifest_problem, blockers)
         if promotion or topics.has_news:
             topics.has_news = False
             has_sealed = promotion and promotion.chosen and not (promotion.is_dry_run or blockers)
@@ -147,11 +163,17 @@ class LinkRunner:
             self._loop.wake()
 
     async def _sync(self) -> None:
+        """Sends the pending report to the metadata service, and applies the link's state from it.
+
+        A changed definition or login closes the connections. A change of the definition, the topics
+        or their partitions makes every reading due. A promotion is started or dropped to match the
+        operator's request.
+        """
         context = self._context
         state = await context.service.sync_link(
             run=context.run, report=self._report, version=self._version
         )
-        if state.HasField("link"):
+        if state.HasField("link"):  # It is set only if the cluster metadata has changed.
             if (state.link, state.sealed_properties) != (context.link, self._sealed_login):
                 await self._disconnect()
                 context.link, self._sealed_login = state.link, state.sealed_properties
@@ -164,14 +186,17 @@ class LinkRunner:
             context.guards_protected = state.guards_protected
             context.withholding_brokers = list(state.withholding_brokers)
             self._stored_fences &= self._fenced
-            before = {copy.topic_id: len(copy.partitions) for copy in self._topics.copying.values()}
+            partition_counts = {
+                copy.topic_id: len(copy.partitions) for copy in self._topics.copying.values()
+            }
             self._topics.adopt(state)
             if any(
-                before.get(copy.topic_id) != len(copy.partitions)
+                partition_counts.get(copy.topic_id) != len(copy.partitions)
                 for copy in self._topics.copying.values()
             ):
                 self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
         self._version, self._report = state.version, None
+        # A holding request only keeps other promotions out while the command changes fences.
         is_requested = state.HasField("promotion") and not state.promotion.is_holding
         requested = state.promotion if is_requested else None
         if self._promotion and self._promotion.request != requested:
@@ -180,14 +205,15 @@ class LinkRunner:
         if requested and not self._promotion:
             self._promotion = Promotion(context, self._topics, requested)
             if not requested.only_copies:
-                # The time for which the groups must be quiet begins with that of the logs.
+                # Reading the groups at once lets their quiet period run along with the logs'.
                 self._look_due_s = self._details_due_s = -math.inf
                 self._applications.forget()
-            await _failure(self._begin_uploads(self._promotion))
+            await _problem_of(self._begin_uploads(self._promotion))
 
     async def _begin_uploads(self, promotion: Promotion) -> None:
-        """Starts the last copies at once, because the first full look takes seconds in which the
-        clients may be stopped.
+        """Starts copying the last records of a new promotion's topics at once.
+
+        The first full look takes seconds, during which the source's clients may already be stopped.
         """
         if self._source and not (self._source_problem or promotion.request.force):
             await self._topics.refresh_copies()
@@ -201,8 +227,10 @@ class LinkRunner:
             self._start_copies()
 
     async def _record(self) -> None:
-        """Has the bucket record new topics before they get a segment, sealed ones before a write,
-        and fences before they exist.
+        """Writes a cluster manifest if a change waits for one, and then lets that change proceed.
+
+        The manifest must list a new topic before its first segment, a sealed topic before it is
+        opened for writes, and a fence before it is created at the source.
         """
         context, topics = self._context, self._topics
         new = [copy for copy in topics.copying.values() if not copy.is_recorded]
@@ -220,29 +248,32 @@ class LinkRunner:
             topics.sealed = []
 
     async def _look(self, promotion: Promotion | None, *, is_due: bool) -> None:
-        """Reads the source. Group offsets go before the logs, so that no offset is stored for
-        records that the link has not seen.
+        """Reads the source's topics and offsets and, if they are due, reads and stores the details.
+
+        Group offsets are read before the logs, so that no offset is stored for records that the
+        link has not seen. `is_due` is False for the extra looks of a promotion, which cover only
+        its topics unless they are its last.
         """
         context, topics, clock = self._context, self._topics, self._context.clock
         now_s = clock.monotonic_s()
-        is_late = now_s > max(self._look_due_s, self._looked_s) + _ABSENCE_S
+        may_have_missed_outage = now_s > max(self._look_due_s, self._looked_s) + _ABSENCE_S
         self._look_due_s = now_s + _ROUND_S / 2 if is_due else self._look_due_s
         source = self._source = self._source or await self._connect()
         if self._source_problem or not source.brokers:
-            await source.topics(())
-        if self._source_problem or is_late:
+            await source.topics(())  # This refreshes the list of brokers.
+        if self._source_problem or may_have_missed_outage:
             topics.doubt_histories()
         is_last = promotion is not None and promotion.is_ripe and bool(promotion.chosen)
         with_details = is_last or (is_due and now_s >= self._details_due_s)
         with_groups = with_details and bool(topics.copying) and GROUPS not in context.link.skipped
         everything = is_last or now_s >= self._everything_due_s
-        ids = {name: copy.topic_id for name, copy in topics.copying.items()}
-        last = promotion.chosen if promotion and is_last else ()
-        promoting = {copy.name: len(copy.partitions) for copy in last}
+        topic_ids = {name: copy.topic_id for name, copy in topics.copying.items()}
+        last_topics = promotion.chosen if promotion and is_last else ()
+        promoting = {copy.name: len(copy.partitions) for copy in last_topics}
         if with_details:
             await self._settings.read_own()
             self._groups_problem = (
-                await _failure(
+                await _problem_of(
                     self._groups.read(
                         source, topics.copying, promoting=promoting, everything=everything
                     )
@@ -266,22 +297,26 @@ class LinkRunner:
             self._applications.forget()
             await self._denied.look(source)
         if with_groups and not self._groups_problem:
-            copying = {
+            confirmed_ids = {
                 name: copy.topic_id for name, copy in topics.copying.items() if copy.is_confirmed
             }
-            self._groups_problem = await _failure(
-                self._groups.store(copying, ids.keys() - copying, everything=everything)
+            self._groups_problem = await _problem_of(
+                self._groups.store(
+                    confirmed_ids, topic_ids.keys() - confirmed_ids, everything=everything
+                )
             )
         if topics.copying:
-            self._access_problem = await _failure(
+            self._access_problem = await _problem_of(
                 self._access.copy(
                     source, topics.is_linked, _protected(topics.copying.values()), anyway=everything
                 )
             )
-            self._checks_problem = await _failure(self._check(source, is_last=is_last))
-        entries = self._groups.count + 10 * len(topics.copying)
+            self._checks_problem = await _problem_of(self._check(source, is_last=is_last))
+        entries = self._groups.count + _ENTRIES_PER_TOPIC * len(topics.copying)
         if everything and not self._groups_problem:
-            self._everything_due_s = now_s + max(_EVERYTHING_S, 10 * entries * _ENTRY_S)
+            self._everything_due_s = now_s + max(
+                _EVERYTHING_S, _EVERYTHING_PAUSE_FACTOR * entries * _ENTRY_S
+            )
         self._details_due_s = now_s + max(_DETAILS_S, entries * _ENTRY_S)
 
     async def _check(self, source: Source, *, is_last: bool) -> None:
@@ -292,17 +327,25 @@ class LinkRunner:
         await self._expiring.count(copying.values(), anyway=is_last)
 
     async def _advance(self, promotion: Promotion, at_ms: int) -> list[Item]:
+        """Advances the promotion after the look at `at_ms`, and returns the items that it waits for.
+
+        The items that are not about the logs count only once the logs are complete (`is_ripe`), or
+        if the source has failed. An error is returned as an item.
+        """
         source = None if self._source_problem else self._source
         try:
-            is_read = promotion.is_ripe or source is None
+            with_other_items = promotion.is_ripe or source is None
             return await promotion.advance(
-                source, self._items(promotion.chosen) if is_read else [], at_ms
+                source, self._items(promotion.chosen) if with_other_items else [], at_ms
             )
         except AquiferError as error:
             return [Item.of_failure(error.message)]
 
     def _items(self, copies: Collection[TopicCopy]) -> list[Item]:
-        """The open items for some topics that are not about their logs."""
+        """Returns the open items for some topics, except the items about their logs.
+
+        If the source cannot be read, that failure is the only item.
+        """
         if self._source_problem or not copies:
             return [Item.of_failure(self._source_problem)] if self._source_problem else []
         chosen = {copy.name: copy for copy in copies}
@@ -325,6 +368,10 @@ class LinkRunner:
         ]
 
     def _start_copies(self) -> None:
+        """Updates the delay between segments, and starts copying the partitions that are due.
+
+        A topic is copied only once a manifest lists it, and its source and configs have been read.
+        """
         context, copies = self._context, self._topics.copying.values()
         context.delay_ms = (
             context.link.delay_ms
@@ -346,6 +393,11 @@ class LinkRunner:
             self._copiers.start(due)
 
     async def _connect(self) -> Source:
+        """Creates the connections to the source, and returns the one for looks.
+
+        The other connections go to a new `Copiers`. A login with secrets is stored encrypted
+        (sealed), and the storage service decrypts it.
+        """
         link, (_, storage) = self._context.link, self._context.parts.channels
         addresses = [(address.host, address.port) for address in link.bootstrap]
         properties = dict(link.properties)
@@ -386,26 +438,38 @@ class LinkRunner:
         missing = [*self._groups.missing_rights(), *self._access.missing_rights]
         return [f"cannot copy {what}" for what in missing]
 
-    def _reported(self, own_problem: str, blockers: list[str]) -> pb.LinkReport:
+    def _build_report(self, manifest_problem: str, blockers: list[str]) -> pb.LinkReport:
+        """Builds the link's report for the metadata service, and schedules the next one.
+
+        A failure to copy group offsets, ACLs or quotas is a note at first, and an obstacle once it
+        lasts.
+
+        Args:
+            manifest_problem: Why this round could not write the manifest or open sealed topics.
+            blockers: What a promotion is waiting for.
+        """
         context = self._context
         now_s, denied, rows = context.clock.monotonic_s(), self._denied, self._topics.progress()
-        self._report_due_s = now_s + max(_DETAILS_S, len(rows) * 4 * _ENTRY_S)
+        self._report_due_s = now_s + max(_DETAILS_S, len(rows) * _ENTRIES_PER_REPORT_ROW * _ENTRY_S)
         problems = "; ".join(self._client_problems())
-        self._of_clients.note(
+        self._client_failure.note(
             UnavailableError(f"cannot copy {problems}") if problems else None, now_s
         )
-        lasting, seen = self._of_clients.lasting(now_s), {row.name for row in rows}
+        lasting_problem, reported_names = (
+            self._client_failure.lasting(now_s),
+            {row.name for row in rows},
+        )
         notes = [
-            *(() if lasting else self._client_problems()),
+            *(() if lasting_problem else self._client_problems()),
             *self._groups.notes(),
             *self._access.notes,
-            *named("topics that the source lacks", denied.absent(seen)),
+            *named("topics that the source lacks", denied.absent(reported_names)),
             *named("internal topics", denied.internal),
         ]
         if denied.denies_some:
             notes.append("topics that the link's user may not describe, if any match")
         copies = self._topics.copying.values()
-        rows += denied.refused(seen)
+        rows += denied.refused(reported_names)
         refused = (Item.of_failure(row.problem).about(row.name) for row in rows if not row.topic_id)
         checklist = shortlist([*refused, *self._items(copies), *items_of(copies)]) if copies else ()
         return pb.LinkReport(
@@ -418,15 +482,17 @@ class LinkRunner:
             checklist=map(item_to_pb, checklist),
             review=self._promotion.review if self._promotion else None,
             matches_no_group=self._groups.matches_none and GROUPS not in context.link.skipped,
-            problem=own_problem or self._source_problem,
+            problem=manifest_problem or self._source_problem,
             topics=rows,
-            obstacles=filter(None, [*self._missing_rights(), lasting]),
+            obstacles=filter(None, [*self._missing_rights(), lasting_problem]),
             delay_ms=context.delay_ms,
             not_copied=[*notes, *self._topics.notes()],
             broker_bytes=context.broker_bytes,
             bucket_bytes=context.bucket_bytes,
             promotion_id=self._promotion.request.id if self._promotion else "",
-            blockers=[shortened(blocker, 6000) for blocker in blockers[:_MAX_BLOCKERS]],
+            blockers=[
+                shortened(blocker, _MAX_BLOCKER_CHARS) for blocker in blockers[:_MAX_BLOCKERS]
+            ],
         )
 
 
@@ -434,8 +500,11 @@ def _protected(copies: Collection[TopicCopy]) -> list[str]:
     return [copy.name for copy in copies if copy.is_protected]
 
 
-async def _failure(work: Awaitable[None]) -> str:
-    """Awaits a part of a round that the others do not depend on, and returns why it has failed, or an empty text."""
+async def _problem_of(work: Awaitable[None]) -> str:
+    """Awaits `work`, and returns the message of its `AquiferError`, or "" if it succeeds.
+
+    It is for the parts of a round that the other parts do not depend on.
+    """
     try:
         await work
     except AquiferError as error:

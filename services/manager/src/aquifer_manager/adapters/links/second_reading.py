@@ -1,4 +1,8 @@
-"""Reads a compacted partition on both sides once more, to find out whether its copy has missed a tombstone."""
+"""Compares a linked, compacted partition (the copy) with its source, to find a missed tombstone.
+
+The comparison is in *doubt* while the source has removed a value of the copy, and no later record
+of that key has been found.
+"""
 
 import asyncio
 
@@ -23,30 +27,39 @@ async def compare_further(
     source_end: int,
     max_bytes: int,
 ) -> bool:
-    """Advances a comparison by about `max_bytes` of the source. Returns whether it has come to its end."""
+    """Advances a comparison by about `max_bytes` of the source. Returns whether it has ended.
+
+    It ends at the copy's end if nothing is in doubt there. Otherwise it searches the source's
+    records up to `source_end` for the doubtful keys. It also ends if too many keys are in doubt
+    (`is_hopeless`).
+    """
     segments = await _segments(parts, where, comparison.offset)
     while max_bytes > 0 and not comparison.is_hopeless:
         offset = comparison.offset
         if offset >= copy_end and (offset >= source_end or not comparison.has_doubt):
             return True
         if (data := await reader.read(offset, 0)) is None:
-            return False
-        theirs, max_bytes = list(iter_batches(data)), max_bytes - len(data)
+            return False  # The source has throttled the link.
+        source_batches, max_bytes = list(iter_batches(data)), max_bytes - len(data)
         end = max(source_end, copy_end)
-        until = min(theirs[-1].next_offset, end) if theirs else end
+        until = min(source_batches[-1].next_offset, end) if source_batches else end
         while comparison.offset < min(until, copy_end):
-            ours, end = await _stored(
+            copied_batches, end = await _stored(
                 parts, segments, comparison.offset, copy_end, max(len(data), 1 << 20)
             )
-            await asyncio.to_thread(comparison.compare, ours, theirs, min(until, end))
+            await asyncio.to_thread(
+                comparison.compare, copied_batches, source_batches, min(until, end)
+            )
         if until > copy_end:
-            await asyncio.to_thread(comparison.compare, theirs, theirs, until)
+            # Beyond the copy's end, the source's batches stand for both sides.
+            await asyncio.to_thread(comparison.compare, source_batches, source_batches, until)
     return comparison.is_hopeless
 
 
 async def _segments(
     parts: LinkParts, where: TopicIdPartition, offset: int
 ) -> list[RemoteLogSegmentMetadata]:
+    """Lists the copy's finished segments that end at `offset` or later."""
     async with closing(parts.metadata.list_remote_log_segments(where)) as listing:
         return [
             segment
@@ -63,7 +76,10 @@ async def _stored(
     copy_end: int,
     max_bytes: int,
 ) -> tuple[list[RecordBatch], int]:
-    """Returns the copy's next batches, and the offset up to which it has no others."""
+    """Returns the copy's batches from `offset` on, and the offset up to which they are complete.
+
+    The batches come from one segment, and have about `max_bytes` at most.
+    """
     if (segment := next((one for one in segments if one.end_offset >= offset), None)) is None:
         return [], copy_end
     read = parts.storage.fetch_records(segment, max(offset, segment.start_offset), max_bytes)

@@ -1,4 +1,7 @@
-"""The rolling local remote index of one partition."""
+"""A partition's remote index: files on the local disk that map offsets and times to remote segments.
+
+The index has one entry for each chunk of a segment, and is split into files by base offset.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
@@ -47,11 +50,11 @@ class IndexDirectory:
 
     @classmethod
     def open(cls, path: Path, *, rotate_bytes: int, rotate_ms: int) -> Self:
-        """Opens the existing index files.
+        """Opens the existing index files, and repairs the last one after a crash.
 
         Raises:
-            CorruptIndexError: it is corrupt and must be deleted.
-            OSError: it cannot be read.
+            CorruptIndexError: The index is corrupt and must be deleted.
+            OSError: The index cannot be read.
         """
         index = cls(path, rotate_bytes=rotate_bytes, rotate_ms=rotate_ms)
         bases = _bases(path)
@@ -61,7 +64,7 @@ class IndexDirectory:
             try:
                 last = IndexFile.recover(path, base)
             except CorruptIndexError:
-                # Neither this file nor any later one remains, so start over.
+                # No segment of this file is intact, so the file before it becomes the last.
                 IndexFile(path, base).delete()
         if last is not None:
             index._files = [*(IndexFile.load(path, base) for base in bases), last]
@@ -70,6 +73,7 @@ class IndexDirectory:
 
     @property
     def start_offset(self) -> int | None:
+        """The first offset from which the files reach the end without a gap; None if there are none."""
         start = None
         for file in reversed(self._files):
             if start is not None and file.last_offset + 1 != start:
@@ -96,7 +100,11 @@ class IndexDirectory:
         first_offset: int,
         last_offset: int,
     ) -> None:
-        """Appends a segment's chunks, in order. After an `OSError`, open the directory again."""
+        """Appends the chunks of a segment that serves `first_offset` to `last_offset`, in order.
+
+        A new file begins after a gap in the offsets, and if the last file would exceed its limit of
+        relative offsets, size or time. After an `OSError`, open the directory again.
+        """
         chunks = [
             entry
             for entry in entries
@@ -119,6 +127,7 @@ class IndexDirectory:
             file.append(metadata, chunks, last_offset=last_offset)
 
     def cut(self, offset: int) -> None:
+        """Removes the segments that reach `offset` or lie beyond it."""
         while self._files and self._files[-1].base_offset >= offset:
             self._files.pop().delete()
         if self._files and self._files[-1].last_offset >= offset:
@@ -168,6 +177,7 @@ class IndexDirectory:
 
 
 def _bases(path: Path) -> list[int]:
+    """Returns the base offsets of the index files in a directory, in ascending order."""
     if not is_dir(path):
         return []
     names = [entry.name for entry in path.iterdir() if entry.name.endswith(REMOTE_SEGMENTS_SUFFIX)]

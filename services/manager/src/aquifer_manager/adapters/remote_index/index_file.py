@@ -1,4 +1,9 @@
-"""One rolling remote log index of a partition, with its offset and time index and the segments that it covers."""
+"""One part of a partition's local index of its remote segments, which consists of four files.
+
+The *remote log index* (`log`) has a fixed-size *entry* for each chunk of a segment. An offset index
+and a time index help to search it. The segments file has a *record* for each segment, with its
+metadata; a record's *head* is the record without that metadata.
+"""
 
 from array import array
 from bisect import bisect_right
@@ -46,6 +51,8 @@ _NO_TIMESTAMP: Final = -1
 class IndexFile:
     """Four files of one base offset, named by the first offset that they cover. Every method blocks.
 
+    `_log`, `_offsets`, `_times` and `_segments` are their paths.
+
     Attributes:
         base_offset: first offset covered.
         last_offset: last offset covered, inclusive; below the base offset while there is none.
@@ -73,6 +80,8 @@ class IndexFile:
     def __init__(self, directory: Path, base_offset: int) -> None:
         """Describes an empty file without any I/O. `load` and `recover` open an existing one."""
         self._directory = directory
+        # For each segment: its first offset, where its entries end in the remote log index, and
+        # where its record starts in the segments file. `_positions` also has that file's end.
         self._first_offsets = array("q")
         self._index_ends = array("q")
         self._positions = array("q", [0])
@@ -93,27 +102,29 @@ class IndexFile:
         """
         file = cls(directory, base_offset)
         for head in file._all_records(file._read(file._segments)):
-            file._note(head)
-        first = next(decode_entries(file._read(file._log, 0, REMOTE_LOG_INDEX_ENTRY_BYTES)), None)
+            file._note_segment(head)
+        first_entry = next(
+            decode_entries(file._read(file._log, 0, REMOTE_LOG_INDEX_ENTRY_BYTES)), None
+        )
         last_time = TimeIndex(file._read(file._times), base_offset).last_entry
         if file._log.stat().st_size < file.size_bytes:
             raise CorruptIndexError(f"{file._log.name}: entries are missing")
-        if first is not None:
-            file.first_timestamp_ms = first[1].first_timestamp_ms
+        if first_entry is not None:  # It is a pair of position and entry.
+            file.first_timestamp_ms = first_entry[1].first_timestamp_ms
         file.max_timestamp_ms = last_time.timestamp_ms
         return file
 
     @classmethod
     def recover(cls, directory: Path, base_offset: int, *, below: int | None = None) -> Self:
-        """Truncate the active file after its last complete segment and rewrite its companion indexes.
+        """Opens the active file, truncates it after its last intact segment, and rebuilds its indexes.
 
         Args:
-            base_offset: the offset in the file names.
-            below: segments that reach this offset are truncated as well.
+            base_offset: The offset in the file names.
+            below: Segments that reach this offset are removed as well.
 
         Raises:
-            CorruptIndexError: no valid segment remains.
-            OSError: it cannot be read or written.
+            CorruptIndexError: No valid segment remains.
+            OSError: A file cannot be read or written.
         """
         file = cls(directory, base_offset)
         records, log = file._read(file._segments), file._read(file._log)
@@ -126,7 +137,7 @@ class IndexFile:
         if not kept:
             raise CorruptIndexError(f"{file._segments.name}: no segment is left")
         for head in kept:
-            file._note(head)
+            file._note_segment(head)
         file._rewrite(
             entries[: file.size_bytes // REMOTE_LOG_INDEX_ENTRY_BYTES], log, records, kept
         )
@@ -142,7 +153,7 @@ class IndexFile:
         """Appends the chunks of the next segment. Recovery truncates a partial append.
 
         Args:
-            entries: its chunks that reach the first offset that is not covered yet.
+            entries: the segment's chunks, without those that end at or before `self.last_offset`.
             last_offset: last offset that the segment serves.
 
         Raises:
@@ -165,6 +176,7 @@ class IndexFile:
             last_offset=last_offset,
             index_end=index_end,
         )
+        # The segment's record is written last, because it makes the other three writes count.
         for path, data in (
             (self._log, encoded),
             (self._offsets, offsets),
@@ -176,7 +188,7 @@ class IndexFile:
         self._note_entries(entries)
         [head] = record_heads(record)
         position = self._positions[-1]
-        self._note(head._replace(position=position, next_position=position + len(record)))
+        self._note_segment(head._replace(position=position, next_position=position + len(record)))
 
     def takes(self, entries: Sequence[RemoteLogIndexEntry], last_offset: int) -> bool:
         """Whether the offsets of further chunks fit relative to the base offset."""
@@ -185,14 +197,25 @@ class IndexFile:
 
     def delete(self) -> None:
         """Deletes the four files, first the one that validates the others. Idempotent."""
-        for path in (self._segments, self._times, self._offsets, self._log):
+        for path in (
+            self._segments,
+            self._times,
+            self._offsets,
+            self._log,
+        ):
             path.unlink(missing_ok=True)
 
     def find_by_offset(self, offset: int) -> CoveredSegment | None:
-        covered = next(self._from(bisect_right(self._first_offsets, offset) - 1), None)
+        covered = next(
+            self._segments_from_number(bisect_right(self._first_offsets, offset) - 1), None
+        )
         return covered if covered is not None and offset <= covered.last_offset else None
 
     def find_by_timestamp(self, timestamp_ms: int, min_offset: int) -> CoveredSegment | None:
+        """Returns the first segment with a chunk that reaches both `timestamp_ms` and `min_offset`.
+
+        The time index and the offset index give the position from which the entries are scanned.
+        """
         times = TimeIndex(self._read(self._times), self.base_offset)
         offsets = OffsetIndex(self._read(self._offsets), self.base_offset)
         from_offset = max(times.lookup(timestamp_ms - 1).offset, min_offset)
@@ -200,12 +223,15 @@ class IndexFile:
         start = first_reaching(log, offsets.lookup(from_offset).position, from_offset)
         for position, entry in decode_entries(log, start):
             if entry.last_timestamp_ms >= timestamp_ms and entry.last_offset >= min_offset:
-                covered = next(self._from(bisect_right(self._index_ends, position)), None)
+                covered = next(
+                    self._segments_from_number(bisect_right(self._index_ends, position)), None
+                )
                 if covered is not None and covered.last_offset >= min_offset:
                     return covered
         return None
 
     def next_with_transactions(self, offset: int) -> CoveredSegment | None:
+        """Returns the first segment that reaches `offset` and may have aborted transactions."""
         number = max(bisect_right(self._first_offsets, offset) - 1, 0)
         start = self._positions[number]
         data = self._read(self._segments, start, self._positions[-1] - start)
@@ -220,10 +246,10 @@ class IndexFile:
         Raises:
             CorruptIndexError: the file is corrupt.
         """
-        return self._from(bisect_right(self._first_offsets, offset) - 1)
+        return self._segments_from_number(bisect_right(self._first_offsets, offset) - 1)
 
-    def _from(self, number: int) -> Iterator[CoveredSegment]:
-        """Yields the segments from the one with this number in the file."""
+    def _segments_from_number(self, number: int) -> Iterator[CoveredSegment]:
+        """Yields the segments from the one at index `number` in this file; none if that is negative."""
         if number < 0:
             return
         for index in range(number, len(self._first_offsets)):
@@ -249,6 +275,7 @@ class IndexFile:
         return self._directory / segment_file_name(self.base_offset, REMOTE_SEGMENTS_SUFFIX)
 
     def _all_records(self, data: bytes) -> Iterator[RecordHead]:
+        """Yields the heads of the records in `data`, and raises if it is empty or ends inside one."""
         end = 0
         for head in record_heads(data):
             yield head
@@ -263,20 +290,26 @@ class IndexFile:
         records: bytes,
         kept: Sequence[RecordHead],
     ) -> None:
+        """Rewrites the four files so that they hold only the segments of `kept`.
+
+        `chunks` are those segments' entries, each with its position. `log` and `records` are the
+        old contents of the remote log index and of the segments file.
+        """
         entries = [entry for _, entry in chunks]
-        ends, number = [], 0
+        clipped_entries, start = [], 0
         for head in kept:
             end = head.index_end // REMOTE_LOG_INDEX_ENTRY_BYTES
-            ends += clipped(entries[number:end], head.last_offset)
-            number = end
+            clipped_entries += clipped(entries[start:end], head.last_offset)
+            start = end
         self._note_entries(entries)
         self._segments.write_bytes(b"")  # no segment counts until all files are rewritten
         self._log.write_bytes(log[: self.size_bytes])
         self._offsets.write_bytes(encode_remote_offset_index(chunks, self.base_offset))
-        self._times.write_bytes(encode_remote_time_index(ends, self.base_offset))
+        self._times.write_bytes(encode_remote_time_index(clipped_entries, self.base_offset))
         self._segments.write_bytes(records[: kept[-1].next_position])
 
-    def _note(self, head: RecordHead) -> None:
+    def _note_segment(self, head: RecordHead) -> None:
+        """Adds a segment's record to the state in memory."""
         self._first_offsets.append(head.first_offset)
         self._index_ends.append(head.index_end)
         self._positions.append(head.next_position)

@@ -51,7 +51,15 @@ class LeaderRepairs:
         self.on_changed: Callable[[TopicIdPartition], None] = lambda _: None
 
     async def copy_again(self, tip: TopicIdPartition, leader_epoch: int, base_offset: int) -> None:
-        """See `CopySegmentAgain`."""
+        """Copies the leader's local segment that holds `base_offset` to the store, under a new id.
+
+        It implements `CopySegmentAgain`, and waits for the copy rate limits.
+
+        Raises:
+            NotLeaderError: No leader with this epoch is registered with this manager.
+            RemoteResourceNotFoundError: The leader has no such rolled segment below its last stable
+                offset.
+        """
         assignment = self._leader(tip, leader_epoch)
         await self._logs.prepare(assignment)
         log = await self._logs.describe(
@@ -70,7 +78,10 @@ class LeaderRepairs:
             self.on_changed(tip)
 
     async def discard(self, segment: RemoteLogSegmentMetadata, leader_epoch: int) -> None:
-        """See `DiscardSegment`."""
+        """Deletes a remote segment that the leader's own copy replaces. It implements `DiscardSegment`.
+
+        It succeeds if the segment is already gone.
+        """
         broker_id = self._leader(segment.topic_id_partition, leader_epoch).broker_id
         # Expiration may have completed an earlier attempt.
         try:

@@ -13,9 +13,10 @@ _RECHECK_S: Final = 1.0
 
 
 class CopyRateLimits:
-    """The rate limits of copies.
+    """The rate limits of segment copies: one for each broker, and a total for all of them.
 
-    A copy waits for its broker's limit first, so that a slow broker holds none of the shared quota.
+    A *turn* is a task's reservation of bytes under a limit. A copy waits for its broker's limit
+    first, so that a slow broker holds none of the shared quota.
     """
 
     def __init__(
@@ -39,6 +40,7 @@ class CopyRateLimits:
     def wait_s(self, key: TaskKey, broker_id: int, size_bytes: int) -> float:
         """Returns the seconds until the copy may start; 0 consumes the task's turn."""
         of_broker = self._brokers.get(broker_id)
+        # A task with a turn under the total limit has already passed its broker's limit.
         if of_broker is not None and not self._total.has_turn(key):
             wait_s = of_broker.wait_s(key, size_bytes)
             if wait_s > 0:
@@ -46,7 +48,7 @@ class CopyRateLimits:
         return self._total.wait_s(key, size_bytes)
 
     async def wait(self, key: TaskKey, broker_id: int, size_bytes: int) -> None:
-        """Waits for the turn of a copy that the scheduler does not run."""
+        """Sleeps until the limits allow a copy. It is for copies that the scheduler does not run."""
         try:
             while (wait_s := self.wait_s(key, broker_id, size_bytes)) > 0:
                 await self._clock.sleep(min(wait_s, _RECHECK_S))

@@ -1,4 +1,9 @@
-"""Copies several segments of a partition concurrently and commits them in offset order."""
+"""Copies several segments of a partition concurrently, and commits them in offset order.
+
+To *commit* a copy is to mark it as finished in metadata. A *slot* is the right to run one upload at
+a broker. `work` is the manager's in-memory state of the partition, and `work.probing` means that
+copies run one at a time after a failure.
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -50,7 +55,10 @@ class CopyParts:
 
 
 class _Flight:
-    """A copy in flight: uploaded, then committed after its predecessor."""
+    """A copy in flight. It is uploaded, and then committed after `before`, the preceding copy.
+
+    `unknown` is set if it is not known whether its commit, or an earlier copy's, has taken effect.
+    """
 
     def __init__(
         self, segment: RemoteLogSegmentMetadata, before: _Flight | None, slot: UploadSlot
@@ -93,7 +101,7 @@ class CopyRun:
         self._flights: list[_Flight] = []
         self._changed = asyncio.Event()
         self._failure: Exception | None = None
-        self._turn_at_s: float | None = None
+        self._quota_free_at_s: float | None = None
         self._reported_offset = float("-inf")
         self._is_own_slot_taken = False
 
@@ -113,9 +121,9 @@ class CopyRun:
             raise failures.exceptions[0] from None
         await self._end()
         actions = tuple(_copied(flight) for flight in self._flights if flight.committed)
-        if self._turn_at_s is None:
+        if self._quota_free_at_s is None:
             return TaskOutcome(actions=actions)
-        wait_s = max(self._turn_at_s - self._parts.clock.monotonic_s(), 0.0)
+        wait_s = max(self._quota_free_at_s - self._parts.clock.monotonic_s(), 0.0)
         return TaskOutcome(actions=actions, deferred=Deferral.COPY_QUOTA, retry_in_s=wait_s)
 
     async def _slot_for(self, candidate: RolledSegment) -> UploadSlot | None:
@@ -130,7 +138,11 @@ class CopyRun:
             await self._changed.wait()
 
     def _is_window_open(self) -> bool:
-        """Whether another copy may start; the window allows as many pending commits as uploads."""
+        """Returns whether another copy may start.
+
+        At most `at_once` copies may be uploading, and twice as many may be unfinished. After a
+        failure, only one may be unfinished.
+        """
         open_flights = sum(not flight.ended.is_set() for flight in self._flights)
         if self._work.probing:
             return not open_flights
@@ -149,7 +161,11 @@ class CopyRun:
         self._is_own_slot_taken = False
 
     async def _quota_allows(self, candidate: RolledSegment, slot: UploadSlot) -> bool:
-        """Whether the quota lets the copy start. Long waits are deferred, to free this run's slots."""
+        """Returns whether the rate limits let the copy start, after sleeping through a short wait.
+
+        For a longer wait it releases `slot` and records when to retry, so that the run is deferred
+        and frees its slots.
+        """
         key = TaskKey(self._assignment.topic_id_partition, TaskType.COPY)
         limits, clock, broker_id = self._parts.limits, self._parts.clock, self._assignment.broker_id
         try:
@@ -163,13 +179,17 @@ class CopyRun:
         if wait_s <= 0:
             return True
         slot.leave()
-        self._turn_at_s = clock.monotonic_s() + wait_s
+        self._quota_free_at_s = clock.monotonic_s() + wait_s
         return False
 
     def _try_start(
         self, group: asyncio.TaskGroup, candidate: RolledSegment, slot: UploadSlot
     ) -> bool:
-        """Starts a copy; False if it would violate the offset constraints."""
+        """Starts a task that copies `candidate`, and returns True.
+
+        If the copy would violate an offset constraint, or its metadata cannot be built, it releases
+        `slot`, records the failure and returns False.
+        """
         try:
             segment = self._checked(candidate)
         except Exception as error:
@@ -185,6 +205,11 @@ class CopyRun:
         return True
 
     def _checked(self, candidate: RolledSegment) -> RemoteLogSegmentMetadata:
+        """Returns the metadata for a new copy of `candidate`.
+
+        Raises:
+            PreconditionError: The partition's offsets break a constraint, now or after this copy.
+        """
         work = self._work
         offsets = TierOffsets.of(
             self._log, -1 if work.copied_offset is None else work.copied_offset
@@ -195,6 +220,7 @@ class CopyRun:
         return copy_metadata(self._log, candidate, broker_id=broker_id, now_ms=now_ms)
 
     async def _copy_one(self, flight: _Flight) -> None:
+        """Runs one copy with its span and counter. A failure is recorded, and not raised."""
         segment, tip = flight.segment, self._assignment.topic_id_partition
         self._parts.telemetry.count("copy.requests", 1, tip.topic)
         try:
@@ -205,23 +231,29 @@ class CopyRun:
             self._failed(flight, error)
 
     async def _copy(self, flight: _Flight) -> None:
+        """Uploads a segment, waits for the preceding copy, and then commits the segment.
+
+        If the preceding copy was not committed, this one is rolled back, or left to the next run if
+        that outcome is unknown.
+        """
         parts, work = self._parts, self._work
         broker = parts.logs.broker(self._assignment)
-        stored = await parts.copies.store(self._assignment, broker, flight.segment)
+        uploaded = await parts.copies.store(self._assignment, broker, flight.segment)
         flight.end_upload()
         self._changed.set()
         try:
             await flight.wait()
         except BaseException:
-            parts.copies.leave(work, stored)
+            parts.copies.leave(work, uploaded)
             raise
-        before = flight.before
-        if before is not None and not before.committed:
-            flight.unknown = before.unknown
-            await parts.copies.give_up(work, stored, keep=before.unknown)
+        previous = flight.before
+        if previous is not None and not previous.committed:
+            flight.unknown = previous.unknown
+            await parts.copies.give_up(work, uploaded, keep=previous.unknown)
             return
-        await parts.copies.commit(work, stored)
+        await parts.copies.commit(work, uploaded)
         flight.committed = True
+        # A success ends probing, unless a copy of this run has failed.
         work.probing = work.probing and self._failure is not None
         self._has_ended(flight)
         topic = self._assignment.topic_id_partition.topic
@@ -249,10 +281,11 @@ class CopyRun:
             self._reported_offset = max(self._reported_offset, copied)
 
     async def _end(self) -> None:
-        """Report the committed offset to the broker.
+        """Reports the highest committed offset to the broker, and raises if the run has failed.
 
         Raises:
-            Exception: the error of the oldest failed copy.
+            Exception: The error of the oldest failed copy, or else that of starting a copy or of
+                the report.
         """
         failures = [flight.error for flight in self._flights if flight.error is not None]
         failure = failures[0] if failures else self._failure

@@ -40,9 +40,15 @@ logger = structlog.get_logger(__name__)
 
 
 class SegmentCopy:
-    """Copies single segments and resolves copies whose outcome is unknown.
+    """Copies single segments, and resolves copies whose outcome is unknown.
 
-    A run retries a metadata write for `commit_timeout_s`. `require_store` raises if storage uses the wrong store.
+    To *commit* a copy is to mark it as finished in metadata. To *roll it back* is to mark it for
+    deletion and delete its objects. The partition's `work` tracks each unresolved copy
+    (`in_progress`) by id: `stored` ones are uploaded and wait for their commit, `uncommitted` ones
+    need their commit repeated, and `failed` ones need a rollback.
+
+    A run retries a metadata write for `commit_timeout_s`. `require_store` raises if storage uses
+    the wrong store.
     """
 
     def __init__(
@@ -100,7 +106,7 @@ class SegmentCopy:
         work.stored[segment_id] = segment
         return Uncommitted(
             metadata=segment,
-            update=self._finished(segment, result, assignment.broker_id),
+            update=self._finish_update(segment, result, assignment.broker_id),
             leader_epoch=assignment.leader_epoch,
             remote_log_index=result.remote_log_index,
         )
@@ -153,6 +159,7 @@ class SegmentCopy:
             await self._roll_back(work, segment, broker_id, upload_ended=False)
 
     async def _add(self, segment: RemoteLogSegmentMetadata, assignment: Assignment) -> None:
+        """Records the start of a copy in metadata, with retries."""
         try:
             await retry_until(
                 lambda: self._metadata.add_remote_log_segment_metadata(
@@ -172,6 +179,7 @@ class SegmentCopy:
     async def _upload(
         self, assignment: Assignment, broker: BrokerLogs, segment: RemoteLogSegmentMetadata
     ) -> CopyResult:
+        """Has the broker upload a segment. After a failure, it tries a rollback and raises."""
         try:
             async with self._uploads.upload() as upload:
                 result = await broker.copy_segment(
@@ -191,6 +199,7 @@ class SegmentCopy:
                 start_offset=segment.start_offset,
                 error=str(error),
             )
+            # After a timeout or a lost connection, the broker may still be uploading.
             upload_ended = isinstance(error, AquiferError) and not isinstance(error, RETRIABLE)
             await self._try_roll_back(
                 assignment.work, segment, assignment.broker_id, upload_ended=upload_ended
@@ -200,7 +209,13 @@ class SegmentCopy:
     async def _commit(
         self, work: PartitionWork, uncommitted: Uncommitted, *, repeated: bool = False
     ) -> None:
-        attempts = [repeated]
+        """Marks a copy as finished in metadata, with retries, and records that in `work` and the index.
+
+        `repeated` means that an earlier run may have sent this commit. A rejection may then, as
+        after a retry, hide an earlier success, so the segment's history decides. A copy that is
+        really rejected is rolled back, and the error is raised.
+        """
+        retry_flags = [repeated]
         try:
             await retry_until(
                 lambda: self._metadata.update_remote_log_segment_metadata(
@@ -209,12 +224,12 @@ class SegmentCopy:
                 backoff=self._backoff,
                 deadline_s=self._clock.monotonic_s() + self._commit_timeout_s,
                 clock=self._clock,
-                on_failure=lambda _: attempts.append(True),
+                on_failure=lambda _: retry_flags.append(True),
             )
         except RETRIABLE:
             raise
         except AquiferError:
-            if not (any(attempts) and await self._is_finished(uncommitted)):
+            if not (any(retry_flags) and await self._is_finished(uncommitted)):
                 await self._refused(work, uncommitted)
                 raise
         work.uncommitted.pop(uncommitted.metadata.segment_id.id, None)
@@ -230,7 +245,10 @@ class SegmentCopy:
         )
 
     async def _refused(self, work: PartitionWork, uncommitted: Uncommitted) -> None:
-        """Handles a rejected commit: the segment was never readable, so it and the later copies can be deleted."""
+        """Handles a rejected commit: rolls the copy back, and schedules the rollback of later copies.
+
+        That is safe because the segment was never readable.
+        """
         segment = uncommitted.metadata
         work.uncommitted.pop(segment.segment_id.id, None)
         for later in list(work.uncommitted.values()):
@@ -248,10 +266,11 @@ class SegmentCopy:
         *,
         upload_ended: bool,
     ) -> None:
+        """Rolls back an unfinished copy, and only logs a failure to do so."""
         try:
             await self._roll_back(work, segment, broker_id, upload_ended=upload_ended)
         except Exception as error:
-            self._left_over(segment, error)
+            self._log_left_over(segment, error)
 
     async def _roll_back(
         self,
@@ -261,22 +280,20 @@ class SegmentCopy:
         *,
         upload_ended: bool,
     ) -> None:
-        """Rolls back an unfinished copy.
+        """Rolls back an unfinished copy: marks it for deletion in metadata, and deletes its objects.
 
-        Once it is marked, expiration completes the deletion if this fails.
+        Once it is marked, the expiration task completes the deletion if a later step fails. A copy
+        that seemed abandoned but has since finished is kept, because metadata rejects the mark.
 
-        A copy that seemed abandoned but has since finished is kept, because metadata rejects the
-        mark.
-
-        Sends no leader epoch: a fenced leader must still clean up its own copy, which no other can
-        finish.
+        The calls carry no leader epoch, because a fenced leader must still clean up its own copy,
+        which no other leader can finish.
 
         Args:
-            upload_ended: whether the upload has certainly ended. If not, the entry is left to the
-                next expiration, which deletes once more.
+            upload_ended: Whether the upload has certainly ended. If not, the entry in metadata is
+                left to the next expiration, which deletes the objects once more.
 
         Raises:
-            AquiferError: it could not be marked.
+            AquiferError: The copy could not be marked.
         """
         try:
             await self._deletion.mark(
@@ -299,7 +316,7 @@ class SegmentCopy:
                     segment, reason=COPY_FAILED, broker_id=broker_id, leader_epoch=None
                 )
         except AquiferError as error:
-            self._left_over(segment, error)
+            self._log_left_over(segment, error)
 
     def _keep(self, work: PartitionWork, segment: RemoteLogSegmentMetadata) -> None:
         """Keeps a copy that its owner has finished after all, and has the highest remote offset looked up again."""
@@ -310,7 +327,7 @@ class SegmentCopy:
         work.copied_offset = None
         work.idle_plan = work.rewrite_wait = None
 
-    def _left_over(self, segment: RemoteLogSegmentMetadata, error: Exception) -> None:
+    def _log_left_over(self, segment: RemoteLogSegmentMetadata, error: Exception) -> None:
         logger.warning("failed_copy_left_over", **segment_log_fields(segment), error=str(error))
 
     def _forget(self, work: PartitionWork, segment: RemoteLogSegmentMetadata) -> None:
@@ -318,7 +335,7 @@ class SegmentCopy:
         work.in_progress.discard(segment.segment_id.id)
         work.begun.pop(segment.segment_id.id, None)
 
-    def _finished(
+    def _finish_update(
         self, segment: RemoteLogSegmentMetadata, result: CopyResult, broker_id: int
     ) -> RemoteLogSegmentMetadataUpdate:
         return RemoteLogSegmentMetadataUpdate(

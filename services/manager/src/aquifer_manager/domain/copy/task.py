@@ -72,6 +72,7 @@ class CopyTask:
             return await self._traced(assignment)
 
     async def _traced(self, assignment: Assignment) -> TaskOutcome:
+        """Runs the task in a span, and counts errors. A stale leader epoch stops the leader's tasks."""
         tip = assignment.topic_id_partition
         attributes = {"leader_epoch": assignment.leader_epoch, "routine": True}
         with self._telemetry.span("copy check", tip, attributes):
@@ -86,6 +87,12 @@ class CopyTask:
                 raise
 
     async def _run(self, assignment: Assignment) -> TaskOutcome:
+        """Resolves earlier copies, and then copies the next rolled segments that are not remote.
+
+        It asks for one segment more than a run copies, to learn whether work remains. With nothing
+        to copy or to wait for, the task goes idle until the log's layout changes, as it does with a
+        roll.
+        """
         await self._settle(assignment)
         log = await self._logs.prepare(assignment, max_segments=self._segments_per_run + 1)
         if assignment.work.failed:
@@ -97,6 +104,7 @@ class CopyTask:
             return TaskOutcome(more_work=True)
         from_offset = first_offset_to_copy(copied_offset, log.kept_start_offset)
         if from_offset > copied_offset + 1:
+            # `prepare` has listed segments that are below the first offset that the leader keeps.
             log = await self._logs.describe(
                 assignment,
                 segments_from_offset=from_offset,
@@ -115,9 +123,10 @@ class CopyTask:
             return await self._copy_all(assignment, log, candidates)
 
     async def _settle(self, assignment: Assignment) -> None:
-        """Resolves earlier copies.
+        """Commits or rolls back the copies that earlier runs left unresolved.
 
-        That changes the remote segments without an action, so the tasks that use them are told.
+        That changes the remote segments without an action in the run's outcome, so the expiration
+        and rewrite tasks are woken here.
         """
         work = assignment.work
         if work.uncommitted or work.failed:
@@ -128,10 +137,11 @@ class CopyTask:
     async def _copy_all(
         self, assignment: Assignment, log: LogDescription, candidates: list[RolledSegment]
     ) -> TaskOutcome:
+        """Copies the first `segments_per_run` candidates, and says in the outcome whether more remain."""
         run = CopyRun(self._parts, assignment, log)
         try:
             outcome = await run.copy(candidates[: self._segments_per_run])
         finally:
             self._logs.update_index(assignment, log)
-        more = len(candidates) > self._segments_per_run and outcome.deferred is None
-        return replace(outcome, more_work=more and self._registry.is_current(assignment))
+        has_more = len(candidates) > self._segments_per_run and outcome.deferred is None
+        return replace(outcome, more_work=has_more and self._registry.is_current(assignment))

@@ -32,7 +32,11 @@ class CopyThrottle:
         self._turns: dict[TaskKey, _Turn] = {}
 
     def wait_s(self, key: TaskKey, size_bytes: int) -> float:
-        """Return the seconds until the copy may start; 0 consumes the task's reservation."""
+        """Returns the seconds until a task's copy may start, and reserves the bytes if it has not yet.
+
+        A result of 0 consumes the reservation, which is corrected if `size_bytes` has changed
+        since.
+        """
         now_s = self._clock.monotonic_s()
         self._drop_unused(now_s)
         turn = self._turns.get(key)
