@@ -1,8 +1,11 @@
-"""Per-broker upload slots and stalled upload detection.
+"""Limits the concurrent uploads of each broker, and detects stalled uploads.
 
-One broker cannot block the others: its concurrent uploads are limited, and a stalled upload lends its copy
-lane slot to another task until it makes progress. One partition cannot block its broker: its run has one
-slot, and gets more only while no other run is waiting.
+A *run* is one execution of a partition's copy task. It needs a slot at its broker, and one in the
+*copy lane*, the scheduler's limited set of concurrent copy tasks.
+
+One broker cannot block the others: its concurrent uploads are limited, and a stalled upload lends
+its lane slot to another task until it makes progress. One partition cannot block its broker: its
+run has one slot, and gets extra slots only while no other run is waiting.
 """
 
 import asyncio
@@ -16,6 +19,8 @@ from aquifer_core.ports import Clock
 from aquifer_manager.domain.scheduling.tasks import TaskKey
 
 _OFFER_TIMEOUT_S: Final = 5.0
+_CHECKS_WHILE_STALLED: Final = 4
+"""How often within `stalled_after_s` a stalled upload is checked for progress."""
 
 
 class Upload:
@@ -24,18 +29,18 @@ class Upload:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._sent_bytes = -1
-        self._moved_s = clock.monotonic_s()
+        self._progress_s = clock.monotonic_s()
         self.stalled = False
 
     def sent(self, sent_bytes: int) -> None:
         """Record the total bytes sent."""
         if sent_bytes > self._sent_bytes:
             self._sent_bytes = sent_bytes
-            self._moved_s = self._clock.monotonic_s()
+            self._progress_s = self._clock.monotonic_s()
 
     def still_s(self) -> float:
         """Seconds since the last progress."""
-        return self._clock.monotonic_s() - self._moved_s
+        return self._clock.monotonic_s() - self._progress_s
 
 
 class UploadSlot:
@@ -97,7 +102,11 @@ class UploadSlots:
 
     @contextmanager
     def run_at(self, address: str, key: TaskKey) -> Iterator[bool]:
-        """Hold a slot of the broker. Yields False if none is free; `on_free` is then called later."""
+        """Holds a slot of the broker at `address` for the block, and yields True.
+
+        If no slot is free, it yields False and queues the task. `on_free` is called when its turn
+        comes.
+        """
         if self._active[address] >= self._per_broker:
             self._waiting[address][key] = None
             yield False
@@ -111,7 +120,7 @@ class UploadSlots:
 
     def extra_slot(self, address: str) -> UploadSlot | None:
         """An extra upload slot, or None if none is free or another run is waiting."""
-        if self._active[address] >= self._per_broker or self._is_wanted(address):
+        if self._active[address] >= self._per_broker or self._has_waiting_run(address):
             return None
         if not self._has_room():
             return None
@@ -121,17 +130,17 @@ class UploadSlots:
 
     @asynccontextmanager
     async def upload(self) -> AsyncIterator[Upload]:
-        """An upload whose progress is watched while the block runs."""
-        made = Upload(self._clock)
-        watcher = asyncio.create_task(self._watch(made), name="upload watch")
+        """Yields an `Upload` for reporting progress, and watches it for stalls while the block runs."""
+        watched = Upload(self._clock)
+        watcher = asyncio.create_task(self._watch(watched), name="upload watch")
         try:
-            yield made
+            yield watched
         finally:
             watcher.cancel()
             try:
                 await asyncio.gather(watcher, return_exceptions=True)
             finally:
-                self._mark(made, stalled=False)
+                self._mark(watched, stalled=False)
 
     def _leave_extra(self, address: str) -> None:
         self._extra -= 1
@@ -139,8 +148,9 @@ class UploadSlots:
         self._on_lent()
 
     def _leave(self, address: str) -> None:
+        """Releases a broker's slot, and offers it to the first waiting run that has no offer yet."""
         self._active[address] -= 1
-        self._drop_absent(address)
+        self._drop_expired_offers(address)
         waiting = self._waiting[address]
         key = next((key for key, offered_s in waiting.items() if offered_s is None), None)
         if key is not None:
@@ -151,12 +161,12 @@ class UploadSlots:
             if not waiting:
                 del self._waiting[address]
 
-    def _is_wanted(self, address: str) -> bool:
+    def _has_waiting_run(self, address: str) -> bool:
         """Whether a run is waiting for a slot or has been offered one."""
-        self._drop_absent(address)
+        self._drop_expired_offers(address)
         return bool(self._waiting[address])
 
-    def _drop_absent(self, address: str) -> None:
+    def _drop_expired_offers(self, address: str) -> None:
         """Drop runs that did not take an offered slot: the task was removed or paused."""
         before_s = self._clock.monotonic_s() - _OFFER_TIMEOUT_S
         waiting = self._waiting[address]
@@ -167,7 +177,9 @@ class UploadSlots:
         while True:
             left_s = self._stalled_after_s - upload.still_s()
             self._mark(upload, stalled=left_s <= 0)
-            await self._clock.sleep(left_s if left_s > 0 else self._stalled_after_s / 4)
+            await self._clock.sleep(
+                left_s if left_s > 0 else self._stalled_after_s / _CHECKS_WHILE_STALLED
+            )
 
     def _mark(self, upload: Upload, *, stalled: bool) -> None:
         if stalled is not upload.stalled:

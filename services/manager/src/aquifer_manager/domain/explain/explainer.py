@@ -1,4 +1,8 @@
-"""Explains why a segment is still local, not yet deleted, or unreadable."""
+"""Explains to an operator why a segment is still local, not yet deleted, or unreadable.
+
+The explanations are derived from `Evidence`, a snapshot of the partition's state. A part of it that
+could not be looked up is an `Unknown`, which has the reason.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -68,15 +72,17 @@ class Explainer:
         self._rewrites = rewrites
 
     async def explain_partition(self, tip: TopicIdPartition) -> list[Explanation]:
-        """Explain the oldest local and remote segments, unfinished ones, the first cold offset, and
-        pending rewrites.
+        """Returns explanations for the parts of a partition that are most likely to be overdue.
+
+        These are the oldest local and remote segments, the oldest uncopied one, unfinished copies
+        and deletions, the first offset if it is only remote, and pending merges or compaction.
         """
         evidence = await self._collect_evidence(tip, MostOverdue())
-        local = _oldest_local(evidence)
+        oldest_local = _oldest_local(evidence)
         unfinished = [segment for segment in evidence.chosen() if segment.state is not _FINISHED]
-        oldest = [segment for segment in evidence.chosen() if segment.state is _FINISHED]
-        answers = _local_explanations(evidence, lambda segment: segment in local)
-        answers += _remote_explanations(evidence, [*unfinished, *oldest])
+        oldest_finished = [segment for segment in evidence.chosen() if segment.state is _FINISHED]
+        answers = _local_explanations(evidence, lambda segment: segment in oldest_local)
+        answers += _remote_explanations(evidence, [*unfinished, *oldest_finished])
         log = evidence.log
         if not isinstance(log, Unknown) and log.log_start_offset < log.local_log_start_offset:
             answers.append(await self._reading.explain(tip, evidence, log.log_start_offset))
@@ -91,7 +97,7 @@ class Explainer:
         return answers
 
     async def explain_offset(self, tip: TopicIdPartition, offset: int) -> list[Explanation]:
-        """The segments that hold an offset."""
+        """Explains the local and remote segments that hold an offset, and whether it can be read."""
         evidence = await self._collect_evidence(tip, Holding(offset), to_offset=offset)
         answers = _local_explanations(
             evidence, lambda segment: segment.start_offset <= offset <= segment.end_offset
@@ -103,7 +109,9 @@ class Explainer:
     async def explain_segment(
         self, tip: TopicIdPartition, segment_id: KafkaUuid
     ) -> list[Explanation]:
-        """A remote segment, and the local one that holds its first offset.
+        """Explains a remote segment, the local one with its first offset, and a read of that offset.
+
+        If the log starts within the segment, the log start is used instead of the first offset.
 
         Raises:
             RemoteResourceNotFoundError: metadata does not have it (SEGMENT_NOT_FOUND).
@@ -131,6 +139,11 @@ class Explainer:
     async def _collect_evidence(
         self, tip: TopicIdPartition, choice: Choice, *, to_offset: int | None = None
     ) -> Evidence:
+        """Collects a partition's state from the registry, its leader, metadata and the scheduler.
+
+        `choice` selects the remote segments to explain, among those that start at or below
+        `to_offset`. A failed lookup becomes an `Unknown`.
+        """
         partition = self._registry.get(tip)
         keys = [TaskKey(tip, kind) for kind in TaskType]
         assignment = self._registry.observed_leader(tip)
@@ -170,6 +183,7 @@ class Explainer:
         )
 
     async def _log(self, assignment: Assignment | None) -> LogDescription | Unknown:
+        """Describes the leader's log, or returns an `Unknown` that says why that is not possible."""
         if assignment is None:
             text = "its leader is not registered with this manager"
             return Unknown(reason=WhyReason.LEADER_UNKNOWN, text=text)
@@ -184,6 +198,7 @@ class Explainer:
     async def _plan(
         self, assignment: Assignment | None, log: LogDescription | Unknown
     ) -> RetentionPlan | None:
+        """Returns what retention would delete now, or None if that cannot be determined."""
         if assignment is None or isinstance(log, Unknown):
             return None
         try:
@@ -205,8 +220,8 @@ def _oldest_local(evidence: Evidence) -> list[LocalSegment]:
         return []
     highest = evidence.highest_remote_offset()
     segments = list(local_segments(evidence.log))
-    alone = [segment for segment in segments if segment.active or segment.end_offset > highest]
-    return [segments[0], alone[0]]
+    uncopied = [segment for segment in segments if segment.active or segment.end_offset > highest]
+    return [segments[0], uncopied[0]]
 
 
 def _local_explanations(
@@ -229,6 +244,7 @@ def _remote_explanations(
 
 
 def _unknown(question: WhyQuestion, unknown: Unknown) -> Explanation:
+    """Returns the explanation for a failed lookup. Its range of offsets is empty."""
     error = unknown.error
     return Explanation(
         question=question,

@@ -86,15 +86,20 @@ async def read_listing(
     kept_from_ms: int | None = None,
     to_offset: int | None = None,
 ) -> Listing:
-    """Lists a partition's segments once, and keeps those that `choice` selects. A deleted partition has none.
+    """Lists a partition's segments once, and keeps those that `choice` selects.
+
+    The same pass finds the first copy in progress (`copying`), and the first segment that time
+    retention keeps (`staying`). A deleted partition has no segments.
 
     Args:
-        kept_from_ms: segments newer than this have not expired; None if retention is unlimited or
+        work: The manager's state of the partition, which is needed for `copying`.
+        log: The leader's log, which is needed for `staying`.
+        kept_from_ms: Segments newer than this have not expired; None if retention is unlimited or
             unknown.
-        to_offset: segments that start above it are ignored; None for no limit.
+        to_offset: Segments that start above it are ignored; None for no limit.
 
     Raises:
-        AquiferError: metadata did not respond.
+        AquiferError: Metadata did not respond.
     """
     result = Listing()
     lineage = None if log is None else build_filtered_leader_epoch_map(log.lineage())

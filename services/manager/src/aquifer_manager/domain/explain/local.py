@@ -1,4 +1,8 @@
-"""Explains why a segment is not yet copied or is still on a broker's disk."""
+"""Explains why a segment is not yet copied, or is still on a broker's disk.
+
+`explain_local` tries the possible reasons in order. Each check returns an `Explanation`, or None if
+its reason does not apply. `evidence.work` is the manager's in-memory state of the partition.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -18,7 +22,7 @@ from aquifer_manager.domain.explain.evidence import (
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
 from aquifer_manager.domain.scheduling.tasks import Deferral, TaskType
 
-_AS_TOTAL: Final = -2
+_SAME_AS_TOTAL_RETENTION: Final = -2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,20 +42,20 @@ class LocalSegment:
 
 def local_segments(log: LogDescription) -> Iterator[LocalSegment]:
     """The leader's local segments, oldest first, the active one last."""
-    left = log.local_bytes
-    start = log.local_log_start_offset
+    remaining_bytes = log.local_bytes
+    active_start = log.local_log_start_offset
     for segment in log.segments:
-        left -= segment.size_bytes
-        start = segment.end_offset + 1
+        remaining_bytes -= segment.size_bytes
+        active_start = segment.end_offset + 1
         yield LocalSegment(
             start_offset=segment.base_offset,
             end_offset=segment.end_offset,
             active=False,
             max_timestamp_ms=segment.max_timestamp_ms,
-            bytes_after=max(left, 0),
+            bytes_after=max(remaining_bytes, 0),
         )
     yield LocalSegment(
-        start_offset=start,
+        start_offset=active_start,
         end_offset=log.log_end_offset - 1,
         active=True,
         max_timestamp_ms=-1,
@@ -63,10 +67,10 @@ def explain_local(evidence: Evidence, log: LogDescription, segment: LocalSegment
     """Explains why a segment is still local. The first reason that applies is given."""
     return (
         _not_tiered(evidence, segment)
-        or _remote(evidence, log, segment)
+        or _already_remote(evidence, log, segment)
         or _not_to_be_copied(evidence, log, segment)
         or _fenced(evidence, segment)
-        or _on_its_way(evidence, segment)
+        or _being_copied(evidence, segment)
         or _paused(evidence, segment)
         or _failing(evidence, segment)
         or _waiting(evidence, segment)
@@ -90,7 +94,9 @@ def _not_tiered(evidence: Evidence, segment: LocalSegment) -> Explanation | None
     return _explanation(segment, WhyReason.TIERING_DISABLED, "remote.storage.enable is false")
 
 
-def _remote(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _already_remote(
+    evidence: Evidence, log: LogDescription, segment: LocalSegment
+) -> Explanation | None:
     if segment.active or segment.end_offset > evidence.highest_remote_offset():
         return None
     if segment.end_offset > log.highest_remote_offset:
@@ -107,9 +113,9 @@ def _remote(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> E
 
 
 def _kept_by(config: TopicConfig, segment: LocalSegment, now_ms: int) -> str | None:
-    """Why a copied segment is still on the broker's disk, or None."""
-    limit_ms = _local(config.local_retention_ms, config.retention_ms)
-    limit_bytes = _local(config.local_retention_bytes, config.retention_bytes)
+    """Returns a text on how local retention keeps a copied segment, or None if it is past a limit."""
+    limit_ms = _local_limit(config.local_retention_ms, config.retention_ms)
+    limit_bytes = _local_limit(config.local_retention_bytes, config.retention_bytes)
     age_ms = now_ms - segment.max_timestamp_ms
     if limit_ms >= 0 and segment.max_timestamp_ms >= 0 and age_ms > limit_ms:
         return None
@@ -127,13 +133,14 @@ def _kept_by(config: TopicConfig, segment: LocalSegment, now_ms: int) -> str | N
     return " and ".join(parts) or "local retention is unlimited"
 
 
-def _local(local: int, total: int) -> int:
-    return total if local == _AS_TOTAL else local
+def _local_limit(local: int, total: int) -> int:
+    return total if local == _SAME_AS_TOTAL_RETENTION else local
 
 
 def _not_to_be_copied(
     evidence: Evidence, log: LogDescription, segment: LocalSegment
 ) -> Explanation | None:
+    """Explains a segment that is not eligible for a copy, or returns None if it is eligible."""
     config = evidence.config
     if segment.active:
         text = "it is the active segment; only rolled segments are copied"
@@ -154,17 +161,19 @@ def _not_to_be_copied(
 
 
 def _when_it_rolls(active: ActiveSegment, now_ms: int) -> str:
+    """Returns a sentence that says at which size or time the active segment rolls."""
     size = f"at {as_bytes(active.max_bytes)} (segment.bytes; it has {as_bytes(active.size_bytes)})"
     ways = [size]
-    idle_ms = active.idle_roll_at_ms
-    if idle_ms is None or active.roll_after_ms < idle_ms:
+    idle_roll_at_ms = active.idle_roll_at_ms
+    # `segment.ms` takes effect only with a record, and is omitted if the idle roll comes first.
+    if idle_roll_at_ms is None or active.roll_after_ms < idle_roll_at_ms:
         wait_ms = active.roll_after_ms - now_ms
         record = (
             f"first record after {as_duration(wait_ms)} from now" if wait_ms > 0 else "next record"
         )
         ways.append(f"with the {record} (segment.ms)")
-    if idle_ms is not None:
-        wait_ms = idle_ms - now_ms
+    if idle_roll_at_ms is not None:
+        wait_ms = idle_roll_at_ms - now_ms
         when = f"within {as_duration(wait_ms)}" if wait_ms > 0 else "at the broker's next check"
         ways.append(f"{when} even if no record arrives")
     return f"It rolls {', or '.join(ways)}"
@@ -184,7 +193,7 @@ def _paused(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
     return None
 
 
-def _on_its_way(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
+def _being_copied(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
     work = evidence.work
     if work is None:
         return None
@@ -203,6 +212,7 @@ def _on_its_way(evidence: Evidence, segment: LocalSegment) -> Explanation | None
 
 
 def _failing(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
+    """Explains a segment by the copy task's last error, or returns None if there is none."""
     task = evidence.tasks.get(TaskType.COPY)
     if task is None or not task.last_error_reason:
         return None
@@ -219,15 +229,18 @@ def _failing(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
 
 
 def _waiting(evidence: Evidence, segment: LocalSegment) -> Explanation:
+    """Explains what an eligible segment waits for: older segments, quota, a slot or the next run."""
     task = evidence.tasks.get(TaskType.COPY)
     if task is None:
         text = "this manager has no copy task for it until the leader announces the partition"
         return _explanation(segment, WhyReason.LEADER_UNKNOWN, text)
-    first = evidence.highest_remote_offset() + 1
-    if segment.start_offset > first and not isinstance(evidence.log, Unknown):
-        first = max(first, evidence.log.log_start_offset, evidence.log.local_log_start_offset)
-    if segment.start_offset > first:
-        text = f"copying resumes at offset {first}; the copy task is {next_run(task)}"
+    next_to_copy = evidence.highest_remote_offset() + 1
+    if segment.start_offset > next_to_copy and not isinstance(evidence.log, Unknown):
+        next_to_copy = max(
+            next_to_copy, evidence.log.log_start_offset, evidence.log.local_log_start_offset
+        )
+    if segment.start_offset > next_to_copy:
+        text = f"copying resumes at offset {next_to_copy}; the copy task is {next_run(task)}"
         return _explanation(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
     if task.deferred is Deferral.COPY_QUOTA and not task.running:
         text = f"the copy quota is exhausted; the copy is {next_run(task)}"

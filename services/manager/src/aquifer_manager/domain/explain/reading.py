@@ -19,9 +19,9 @@ from aquifer_manager.domain.explain.evidence import Evidence, Unknown, reason_of
 from aquifer_manager.domain.explain.listing import Holding, read_listing
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
 
-_READ_S: Final = 10.0
+_READ_TIMEOUT_S: Final = 10.0
 _State = RemoteLogSegmentState
-_LACKING: Final = (
+_REASONS_BY_STATE: Final = (
     (_State.COPY_SEGMENT_STARTED, WhyReason.COPY_NOT_FINISHED),
     (_State.DELETE_SEGMENT_STARTED, WhyReason.BEING_DELETED),
     (_State.COPY_SEGMENT_FINISHED, WhyReason.NOT_IN_LINEAGE),
@@ -57,6 +57,7 @@ class ReadExplainer:
         return await self._looked_up(tip, offset, epoch)
 
     async def _looked_up(self, tip: TopicIdPartition, offset: int, epoch: int) -> Explanation:
+        """Looks up the segment for an offset and leader epoch, and tries a read if there is one."""
         try:
             segment = await self._metadata.remote_log_segment_metadata(tip, epoch, offset)
         except RemoteResourceNotFoundError as error:
@@ -69,14 +70,14 @@ class ReadExplainer:
         return await self._not_found(tip, offset, epoch)
 
     async def _not_found(self, tip: TopicIdPartition, offset: int, epoch: int) -> Explanation:
-        """Explain why no segment that holds the offset is usable."""
+        """Explains why the lookup found no segment, by the states of the segments that hold the offset."""
         try:
             listing = await read_listing(self._metadata, tip, Holding(offset), to_offset=offset)
         except AquiferError as error:
             reason = reason_of_error(error.reason.value, WhyReason.METADATA_UNREACHABLE)
             return _explanation(offset, reason, error.message, error=error)
         by_state = {candidate.state: candidate for candidate in listing.chosen}
-        for state, reason in _LACKING:
+        for state, reason in _REASONS_BY_STATE:
             if state in by_state:
                 segment = by_state[state]
                 text = (
@@ -88,17 +89,18 @@ class ReadExplainer:
         return _explanation(offset, WhyReason.NO_SEGMENT, text)
 
     async def _tried(self, segment: RemoteLogSegmentMetadata, offset: int) -> Explanation:
+        """Reads one batch at `offset` from the store, and explains the outcome."""
         segment_id = segment.segment_id.id
         size_bytes = 0
         try:
             async with (
-                asyncio.timeout(_READ_S),
+                asyncio.timeout(_READ_TIMEOUT_S),
                 closing(self._storage.fetch_records(segment, offset, 1)) as pieces,
             ):
                 async for piece in pieces:
                     size_bytes += len(piece)
         except TimeoutError:
-            text = f"the store did not respond within {_READ_S:g} s"
+            text = f"the store did not respond within {_READ_TIMEOUT_S:g} s"
             return _explanation(offset, WhyReason.STORE_UNREACHABLE, text, segment_id)
         except AquiferError as error:
             return _explanation(offset, _reason_of_read(error), error.message, segment_id, error)

@@ -1,4 +1,9 @@
-"""Explains why a remote segment is not yet deleted."""
+"""Explains why a remote segment is not yet deleted.
+
+`Evidence` is a snapshot of the partition's state, in which a failed lookup is an `Unknown`. Its
+`plan` says what retention would delete now, and its `work` is the manager's in-memory state. The
+*expiration* is the task that deletes remote segments.
+"""
 
 from aquifer_core.errors import ErrorReason
 from aquifer_core.remote_log.lineage import last_offset_in
@@ -48,6 +53,11 @@ def _explanation(
     task: TaskState | None = None,
     for_ms: int | None = None,
 ) -> Explanation:
+    """Builds an explanation, with the last error of the responsible `task`, if any.
+
+    `for_ms` is how long the state has lasted. If the task is failing, its time without a success is
+    used instead.
+    """
     failing = task is not None and bool(task.last_error_reason)
     return Explanation(
         question=WhyQuestion.NOT_DELETED,
@@ -63,23 +73,25 @@ def _explanation(
 
 
 def _failing(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation | None:
-    known = evidence.failing.get(segment.segment_id.id)
-    if known is None:
+    """Explains a segment whose deletion has failed, or returns None if no failure is known."""
+    failure = evidence.failing.get(segment.segment_id.id)
+    if failure is None:
         return None
-    store = known.reason == ErrorReason.OBJECT_STORE_UNAVAILABLE.value
+    is_store_down = failure.reason == ErrorReason.OBJECT_STORE_UNAVAILABLE.value
     return Explanation(
         question=WhyQuestion.NOT_DELETED,
-        reason=WhyReason.STORE_UNREACHABLE if store else WhyReason.DELETION_FAILING,
-        text=f"its deletion failed {known.attempts} times, most recently with {known.reason}",
+        reason=WhyReason.STORE_UNREACHABLE if is_store_down else WhyReason.DELETION_FAILING,
+        text=f"its deletion failed {failure.attempts} times, most recently with {failure.reason}",
         start_offset=segment.start_offset,
         end_offset=segment.end_offset,
         segment_id=segment.segment_id.id,
-        for_ms=evidence.now_ms - known.first_failure_ms,
-        last_error_reason=known.reason,
+        for_ms=evidence.now_ms - failure.first_failure_ms,
+        last_error_reason=failure.reason,
     )
 
 
 def _unfinished_copy(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
+    """Explains a copy that has not finished: it is running, has failed, or may be abandoned."""
     work, segment_id = evidence.work, segment.segment_id.id
     age_ms = max(0, evidence.now_ms - segment.event_timestamp_ms)
     if work is not None and segment_id in work.in_progress - work.failed.keys():
@@ -102,6 +114,7 @@ def _unfinished_copy(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> E
 
 
 def _finished(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
+    """Explains a finished segment: either its deletion is due or held up, or retention keeps it."""
     held_up = _held_up(evidence, segment)
     if evidence.plan is None:
         unknown = evidence.log if isinstance(evidence.log, Unknown) else evidence.listing
@@ -118,7 +131,7 @@ def _finished(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanat
 
 
 def _held_up(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation | None:
-    """Why expiration is not running or not completing."""
+    """Explains why expiration is not running or not completing, or returns None if nothing stops it."""
     if isinstance(evidence.log, Unknown) and evidence.log.reason is WhyReason.LEADER_UNKNOWN:
         return _explanation(segment, evidence.log.reason, evidence.log.text)
     if evidence.work is not None and evidence.work.fenced:
@@ -143,18 +156,18 @@ def _due(evidence: Evidence, segment: RemoteLogSegmentMetadata, why: str) -> Exp
 
 
 def _kept(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
-    """Why retention does not choose a finished segment."""
+    """Explains why retention does not delete a finished segment."""
     log, retention = evidence.log, evidence.retention
-    copying = None if isinstance(evidence.listing, Unknown) else evidence.listing.copying
-    if copying is not None and segment.start_offset >= copying:
-        text = f"retention stops at the copy in progress at {copying}"
+    copy_start_offset = None if isinstance(evidence.listing, Unknown) else evidence.listing.copying
+    if copy_start_offset is not None and segment.start_offset >= copy_start_offset:
+        text = f"retention stops at the copy in progress at {copy_start_offset}"
         return _explanation(segment, WhyReason.BEHIND_COPY_IN_PROGRESS, text)
     if not isinstance(log, Unknown) and not is_in_lineage(log, segment):
         text = f"the leader's log ends at {log.log_end_offset}, epochs {log.lineage()}"
-        shared = last_offset_in(segment, log.leader_epochs)
-        if shared is not None and shared < segment.end_offset:
+        last_valid_offset = last_offset_in(segment, log.leader_epochs)
+        if last_valid_offset is not None and last_valid_offset < segment.end_offset:
             text += (
-                f"; offsets up to {shared} are in its lineage and can be read, the rest was given up."
+                f"; offsets up to {last_valid_offset} are in its lineage and can be read, the rest was given up."
                 " The segment is deleted once the log start has passed its end"
             )
         return _explanation(segment, WhyReason.BEYOND_LOG_END, text)
@@ -165,10 +178,10 @@ def _kept(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
         return _explanation(
             segment, WhyReason.RETENTION_UNLIMITED, "retention has no time or size limit"
         )
-    if (first := _stays_first(evidence, segment, retention.retention_ms)) is not None:
+    if (blocking := _blocking_segment(evidence, segment, retention.retention_ms)) is not None:
         text = (
-            f"older segments are deleted first, and the one at offset {first.start_offset} is"
-            f" retained: {_age(evidence, first)}"
+            f"older segments are deleted first, and the one at offset {blocking.start_offset} is"
+            f" retained: {_age(evidence, blocking)}"
         )
         return _explanation(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
     limits = [as_duration(retention.retention_ms)] if retention.retention_ms >= 0 else []
@@ -178,10 +191,13 @@ def _kept(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
     return _explanation(segment, WhyReason.RETENTION_NOT_REACHED, text)
 
 
-def _stays_first(
+def _blocking_segment(
     evidence: Evidence, segment: RemoteLogSegmentMetadata, retention_ms: int
 ) -> RemoteLogSegmentMetadata | None:
-    """The earlier segment that blocks time retention of this one; None if this one has not expired."""
+    """Returns the earlier segment that has not expired, and so keeps this one from being deleted.
+
+    Returns None if there is none, or if this segment has not expired by time either.
+    """
     listing = evidence.listing
     if isinstance(evidence.log, Unknown) or isinstance(listing, Unknown) or retention_ms < 0:
         return None

@@ -1,4 +1,7 @@
-"""Explains what merging and compaction have yet to do."""
+"""Explains what the rewriting (merging and compaction) of remote segments has yet to do.
+
+A `Backlog` holds that work as *stretches* of segments, which are either `due` or still `waiting`.
+"""
 
 from collections.abc import Sequence
 
@@ -18,7 +21,11 @@ from aquifer_manager.domain.scheduling.tasks import TaskType
 async def explain_rewrites(
     task: RewriteTask, assignment: Assignment, evidence: Evidence
 ) -> list[Explanation]:
-    """Explains a partition's pending merges or compaction. Returns an empty list if there are none."""
+    """Explains why a partition's pending merges or compaction have not happened yet.
+
+    They are blocked, failing, due, or not yet due. Returns one explanation, or none if nothing is
+    pending.
+    """
     try:
         backlog, obstacle = await task.survey(assignment)
     except AquiferError:
@@ -27,28 +34,28 @@ async def explain_rewrites(
     if not pending:
         return []
     is_compaction = backlog.limits.config.compact and bool(backlog.compaction or not backlog.merges)
-    work = f"{'compaction' if is_compaction else 'merging'} of {_amount(pending)}"
-    failing = state if state and state.consecutive_failures else None
+    subject = f"{'compaction' if is_compaction else 'merging'} of {_amount(pending)}"
+    failing_state = state if state and state.consecutive_failures else None
     for_ms = None
     if obstacle:
-        reason, text = WhyReason.REWRITE_BLOCKED, f"{work} waits: {obstacle}"
+        reason, text = WhyReason.REWRITE_BLOCKED, f"{subject} waits: {obstacle}"
         since_ms = assignment.work.rewrite_blocked_ms
         for_ms = None if since_ms is None else max(0, evidence.now_ms - since_ms)
-    elif failing:
+    elif failing_state:
         reason, text, for_ms = (
             WhyReason.REWRITE_FAILING,
-            f"{work} is failing",
-            failing.without_success_ms,
+            f"{subject} is failing",
+            failing_state.without_success_ms,
         )
     elif backlog.due:
         reason, text = (
             WhyReason.REWRITE_DUE,
-            f"{work} is {'in progress' if state and state.running else 'due'}",
+            f"{subject} is {'in progress' if state and state.running else 'due'}",
         )
     else:
         reason, text = (
             WhyReason.REWRITE_NOT_DUE,
-            f"{work} waits for {_awaited(backlog, evidence.now_ms)}",
+            f"{subject} waits for {_awaited(backlog, evidence.now_ms)}",
         )
     return [
         Explanation(
@@ -58,8 +65,8 @@ async def explain_rewrites(
             start_offset=pending[0].start,
             end_offset=pending[-1].stop - 1,
             for_ms=for_ms,
-            last_error_reason=failing.last_error_reason if failing else "",
-            last_error=failing.last_error if failing else "",
+            last_error_reason=failing_state.last_error_reason if failing_state else "",
+            last_error=failing_state.last_error if failing_state else "",
         )
     ]
 
@@ -70,6 +77,7 @@ def _amount(stretches: Sequence[Stretch]) -> str:
 
 
 def _awaited(backlog: Backlog, now_ms: int) -> str:
+    """Returns a text that says what a rewrite that is not yet due is waiting for."""
     config = backlog.limits.config
     if not config.compact:
         return f"{FAN_IN} adjacent ones that were merged equally often"

@@ -1,4 +1,8 @@
-"""Aborted transactions of a range of remote records (Kafka's RemoteLogManager)."""
+"""Finds the aborted transactions in a range of remote records, as Kafka's RemoteLogManager does.
+
+The *lineage* is the leader's epochs with their start offsets. It *leaves* a segment at the offset
+from which the segment has records that an unclean election gave up.
+"""
 
 from bisect import bisect_left
 from contextlib import suppress
@@ -54,12 +58,15 @@ class AbortedTransactions:
         local_log_start_offset: int | None = None,
         last_offset: int | None = None,
     ) -> tuple[AbortedTransaction, ...]:
-        """Distinct aborted transactions in up to `max_bytes` of a segment, from an offset.
+        """Returns the distinct aborted transactions in up to `max_bytes` of a segment, from `fetch_offset`.
 
-        The result may include transactions after the range, which consumers ignore. No index is
-        read when no segment from this one on has a transaction index. Markers after the lineage
-        left a segment decide nothing; `last_offset` is that point in the first segment, if the
-        caller knows it.
+        The result may include transactions after that range, which consumers ignore. No index is
+        read if no segment from this one on has a transaction index. Markers beyond the point where
+        the lineage leaves a segment are ignored. `last_offset` is that point in the first segment,
+        if the caller knows it.
+
+        If the index of a later segment is lost, the producer snapshots are used instead, provided
+        that they leave no transaction undecided.
 
         Raises:
             RemoteResourceNotFoundError, CorruptDataError: An index is lost, and may have decided a
@@ -74,19 +81,21 @@ class AbortedTransactions:
             max_bytes=max_bytes,
             local_log_start_offset=local_log_start_offset,
         )
-        chosen: dict[AbortedTransaction, None] = {}
+        found: dict[AbortedTransaction, None] = {}
         current: RemoteLogSegmentMetadata | None = segment
         while current is not None:
             if not current.txn_index_empty:
                 try:
                     data = await self._indexes.index(current, IndexType.TRANSACTION)
                 except RemoteResourceNotFoundError, CorruptDataError:
-                    known = None if current is segment else await self._open_before(search, current)
-                    # No size keeps a read below an undecided transaction: after a compaction gap,
-                    # the first batch may be part of it.
-                    if known is None or known.undecided:
+                    open_transactions = (
+                        None if current is segment else await self._open_before(search, current)
+                    )
+                    # A smaller read could not stay below an undecided transaction either: after a
+                    # compaction gap, even the first batch may be part of it.
+                    if open_transactions is None or open_transactions.undecided:
                         raise
-                    chosen.update(dict.fromkeys(known.aborted))
+                    found.update(dict.fromkeys(open_transactions.aborted))
                     break
                 entries = [
                     entry for entry in decode_entries(data) if entry.last_offset <= last_offset
@@ -94,7 +103,7 @@ class AbortedTransactions:
                 aborted, complete = collect_aborted(
                     entries, fetch_offset, await self._upper_bound(search)
                 )
-                chosen.update(dict.fromkeys(aborted))
+                found.update(dict.fromkeys(aborted))
                 if complete:
                     break
             offset = last_offset + 1
@@ -103,44 +112,58 @@ class AbortedTransactions:
                 last_offset = readable_until(
                     current, lineage.entries, max(offset, current.start_offset)
                 )
-        return tuple(distinct_transactions(chosen))
+        return tuple(distinct_transactions(found))
 
     async def _open_before(
         self, search: _Search, lost: RemoteLogSegmentMetadata
     ) -> OpenAtEnd | None:
-        """Returns the transactions of the searched segment that may end in a lost one or later;
-        None without a valid snapshot.
+        """Returns the searched segment's transactions that may end in the `lost` segment or later.
 
-        They keep the segment readable when a later segment's transaction index is lost.
+        `lost` is a later segment whose transaction index cannot be read. The result comes from
+        producer snapshots, and keeps the searched segment readable. It is None if that segment has
+        no valid snapshot.
         """
         segment = search.segment
         last_offset = readable_until(segment, search.lineage.entries, search.fetch_offset)
         if last_offset < segment.end_offset:
             return None  # The snapshot counts markers that an unclean election gave up.
-        own = await self._open_at_end(segment)
-        before = lost.start_offset - 1
-        epoch = search.lineage.epoch_for_offset(before)
-        if own is None or not own.undecided or before <= segment.end_offset or epoch is None:
-            return own
-        previous = await self._finder.at(segment.topic_id_partition, epoch, before)
+        open_at_own_end = await self._open_at_end(segment)
+        offset_before_lost = lost.start_offset - 1
+        epoch = search.lineage.epoch_for_offset(offset_before_lost)
+        if (
+            open_at_own_end is None
+            or not open_at_own_end.undecided
+            or offset_before_lost <= segment.end_offset
+            or epoch is None
+        ):
+            return open_at_own_end
+        previous = await self._finder.at(segment.topic_id_partition, epoch, offset_before_lost)
         with suppress(RemoteResourceNotFoundError, CorruptDataError):
-            # The search has passed the markers of those that are not open there any more.
+            # A transaction that is not open just before the lost segment has its marker in a
+            # segment whose index the search has already read.
             if (
                 previous is not None
-                and previous.end_offset == before
-                and (later := await self._open_at_end(previous)) is not None
+                and previous.end_offset == offset_before_lost
+                and (open_before_lost := await self._open_at_end(previous)) is not None
             ):
-                starts = {entry.first_offset for entry in (*later.aborted, *later.undecided)}
-                undecided = (entry for entry in own.undecided if entry.first_offset in starts)
-                return OpenAtEnd(own.aborted, tuple(undecided))
-        return own
+                still_open_offsets = {
+                    entry.first_offset
+                    for entry in (*open_before_lost.aborted, *open_before_lost.undecided)
+                }
+                undecided = (
+                    entry
+                    for entry in open_at_own_end.undecided
+                    if entry.first_offset in still_open_offsets
+                )
+                return OpenAtEnd(open_at_own_end.aborted, tuple(undecided))
+        return open_at_own_end
 
     async def _open_at_end(self, segment: RemoteLogSegmentMetadata) -> OpenAtEnd | None:
         snapshot = await self._indexes.index(segment, IndexType.PRODUCER_SNAPSHOT)
         return open_at_end(bytes(snapshot), segment.end_offset) if snapshot else None
 
     async def _upper_bound(self, search: _Search) -> int:
-        """Exclusive upper bound of the offsets that the read may return."""
+        """Returns the exclusive upper bound of the offsets that the read may return, and caches it."""
         if search.upper_bound is None:
             segment = search.segment
             index = OffsetIndex(
@@ -153,11 +176,11 @@ class AbortedTransactions:
     async def _next_with_index(
         self, search: _Search, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """The first segment at or after an offset, epoch by epoch, that may have a transaction index.
+        """Returns the first segment at or after `offset` that may have a transaction index, or None.
 
-        Results are not cached. A negative result covers only what was remote at the time, so caching it would
-        miss transactions of a segment that was since copied and deleted locally. Positive results are rare.
-        `FetchService` hides the latency instead.
+        Results are not cached. A result of None covers only what was remote at the time, so caching
+        it would miss the transactions of a segment that was since copied and deleted locally. Other
+        results are rare. `FetchService` hides the latency instead.
         """
         return await self._finder.next_with_transactions(
             search.segment.topic_id_partition,
@@ -168,11 +191,11 @@ class AbortedTransactions:
 
 
 def upper_bound_offset(index: OffsetIndex, fetch_offset: int, max_bytes: int) -> int | None:
-    """Exclusive upper offset bound of a read of `max_bytes`; None for the segment's end.
+    """Returns an exclusive bound on the offsets in a read of `max_bytes`; None for the segment's end.
 
-    The batch that holds the offset starts at or before the first entry at or after the offset. Reckoning from
-    that entry covers a first batch larger than `max_bytes` as well: positions of entries are boundaries of
-    batches.
+    The bytes are counted from the first index entry at or after `fetch_offset`. The read's first
+    batch starts at or before that entry, and entries lie on batch boundaries, so the bound also
+    holds for a first batch that is larger than `max_bytes`.
     """
     slot = bisect_left(index, fetch_offset, key=lambda entry: entry.offset)
     if slot == len(index):

@@ -73,7 +73,7 @@ class OffsetForTimestamp:
         self._backoff = backoff
 
     async def find(self, query: TimestampQuery, timeout_s: float) -> FoundOffset | None:
-        """The first remote record; None when the caller should search its local log.
+        """Returns the first matching remote record, or None if the caller should search its local log.
 
         Raises:
             QuotaExceededError: too many remote reads are waiting (READER_QUEUE_FULL).
@@ -91,9 +91,13 @@ class OffsetForTimestamp:
             )
 
     async def _find(self, query: TimestampQuery) -> FoundOffset | None:
+        """Searches the remote segments that may have a matching record, in offset order.
+
+        Returns None once there is no further segment before the local log's start.
+        """
         min_offset = query.log_start_offset
         lineage = lineage_entries(query.lineage)
-        gone: RemoteLogSegmentId | None = None
+        missing_id: RemoteLogSegmentId | None = None
         while True:
             segment = await self._finder.for_timestamp(
                 query.topic_id_partition,
@@ -112,10 +116,11 @@ class OffsetForTimestamp:
             try:
                 found = await self._search(segment, query, last_offset)
             except RemoteResourceNotFoundError:
-                if segment.segment_id == gone:
+                if segment.segment_id == missing_id:
                     raise
-                # Deleted between the lookup and the read: metadata knows by now.
-                gone = segment.segment_id
+                # The segment was deleted between the lookup and the read, so a second lookup
+                # should not return it.
+                missing_id = segment.segment_id
                 continue
             if found is not None:
                 return found
@@ -125,6 +130,10 @@ class OffsetForTimestamp:
     async def _search(
         self, segment: RemoteLogSegmentMetadata, query: TimestampQuery, last_offset: int
     ) -> FoundOffset | None:
+        """Returns a segment's first matching record up to `last_offset`, or None.
+
+        The scan begins at the offset that the segment's time index gives.
+        """
         index = TimeIndex(
             await self._indexes.index(segment, IndexType.TIMESTAMP), segment.start_offset
         )
@@ -142,6 +151,7 @@ class OffsetForTimestamp:
     async def _batches(
         self, segment: RemoteLogSegmentMetadata, offset: int
     ) -> AsyncIterator[RecordBatch]:
+        """Yields a segment's batches from `offset` on, reading about `_READ_BYTES` at a time."""
         while offset <= segment.end_offset:
             records = self._storage.fetch_records(segment, offset, _READ_BYTES, min_one_batch=True)
             async with closing(records) as pieces:
@@ -161,6 +171,7 @@ class OffsetForTimestamp:
         ):
             return None
         epoch = batch.partition_leader_epoch
+        # With LogAppendTime, all records of a batch have the batch's timestamp.
         if (
             batch.timestamp_type is TimestampType.LOG_APPEND_TIME
             and batch.base_offset >= query.log_start_offset
@@ -175,7 +186,8 @@ class OffsetForTimestamp:
                 timestamp_ms, offset = found
                 return FoundOffset(offset=offset, timestamp_ms=timestamp_ms, leader_epoch=epoch)
         except CorruptRecordError as error:
-            # As for local batches: a consumer that starts at this batch misses no matching record.
+            # The start of an unreadable batch is the result, as for local batches: a consumer that
+            # starts there misses no matching record.
             logger.warning("batch_not_opened", base_offset=batch.base_offset, error=error.message)
             return FoundOffset(
                 offset=max(batch.base_offset, query.log_start_offset),

@@ -20,19 +20,24 @@ class FetchProgress:
     async def rest(
         self, plan: FetchPlan, first: Piece | None, pieces: AsyncIterator[Piece]
     ) -> AsyncGenerator[FetchPlan | Piece]:
-        """The undelivered remainder of a restarted read; the plan comes with the first bytes."""
+        """Yields the part of a read that earlier attempts have not delivered.
+
+        The read consists of `first` and then `pieces`, and starts from the beginning on every
+        attempt. The plan is yielded once, before the first bytes. If `first` is None, the read is
+        empty and nothing is yielded.
+        """
         if first is None:
             return
         if self.plan is None:
             self.plan = plan
             yield plan
-        skip = self.sent_bytes
+        bytes_to_skip = self.sent_bytes
         async for piece in _after(first, pieces):
-            cut = min(skip, len(piece))
-            skip -= cut
-            if cut == len(piece):
+            skipped = min(bytes_to_skip, len(piece))
+            bytes_to_skip -= skipped
+            if skipped == len(piece):
                 continue
-            rest = memoryview(piece)[cut:] if cut else piece
+            rest = memoryview(piece)[skipped:] if skipped else piece
             self.sent_bytes += len(rest)
             yield rest
 
