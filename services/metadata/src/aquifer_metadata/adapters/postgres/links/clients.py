@@ -1,4 +1,9 @@
-"""Stores the group offsets that a link copies, and reads the settings that its clients will meet."""
+"""Stores the group offsets that a link copies, and reads the settings that its clients will meet.
+
+A copied offset has the commit time `_COPIED`, which tells it from an offset that a consumer has
+committed in this cluster. For a share group, the link copies the start offsets. Their rows have the
+token 0 until a broker of this cluster claims them.
+"""
 
 import uuid
 from collections.abc import Mapping, Sequence
@@ -127,28 +132,34 @@ WHERE topic = (SELECT name FROM topic WHERE topic_id = :topic_id) AND commit_tim
 async def copy_offsets(
     connection: AsyncConnection, offsets: Sequence[pb.CopiedOffset]
 ) -> pb.CopyGroupOffsetsResponse:
-    """Stores or removes the offsets of groups without members, and names the groups that still differ.
+    """Stores the source's group offsets, and names the groups whose offsets here still differ.
 
-    An offset that was committed here only moves forward.
+    A negative offset removes the copied one. Consumer groups that have members here are left alone,
+    and are reported as active. An offset that was committed here only moves forward; a group that
+    is ahead of the source is reported as advanced.
     """
-    advanced: set[str] = set()
+    advanced_share_groups: set[str] = set()
     if shares := [row for row in offsets if row.is_share]:
         await connection.execute(_FOLLOW_SHARES, _columns(shares))
-        advanced.update(await connection.scalars(_OWN_SHARES, _columns(shares)))
+        advanced_share_groups.update(await connection.scalars(_OWN_SHARES, _columns(shares)))
         offsets = [row for row in offsets if not row.is_share]
     different = (await connection.execute(_DIFFERENT, _columns(offsets))).all()
-    moving = {row.group_id for row in different if row.must_follow}
-    states = await connection.execute(select(group_state).where(group_state.c.group_id.in_(moving)))
+    groups_to_update = {row.group_id for row in different if row.must_follow}
+    states = await connection.execute(
+        select(group_state).where(group_state.c.group_id.in_(groups_to_update))
+    )
     active = {row.group_id for row in states if StoredGroup(row.version, row.document).is_in_use}
-    moving -= active
-    moved = [row for row in offsets if row.group_id in moving]
-    if stored := [row for row in moved if row.offset >= 0]:
-        await connection.execute(_FOLLOW, _columns(stored))
-    if removed := [row for row in moved if row.offset < 0]:
-        await connection.execute(_REMOVE, _columns(removed))
+    groups_to_update -= active
+    updates = [row for row in offsets if row.group_id in groups_to_update]
+    if to_store := [row for row in updates if row.offset >= 0]:
+        await connection.execute(_FOLLOW, _columns(to_store))
+    if to_remove := [row for row in updates if row.offset < 0]:
+        await connection.execute(_REMOVE, _columns(to_remove))
     return pb.CopyGroupOffsetsResponse(
         active_groups=sorted(active),
-        advanced_groups=sorted(advanced | {row.group_id for row in different if row.is_ahead}),
+        advanced_groups=sorted(
+            advanced_share_groups | {row.group_id for row in different if row.is_ahead}
+        ),
         waiting_groups={
             str(from_uuid(row.topic_id)): row.group_id
             for row in different
@@ -174,19 +185,23 @@ class _ShareStartRow(NamedTuple):
 async def copied_page(
     connection: AsyncConnection, topics: Mapping[str, str], after: pb.CopiedOffset | None
 ) -> list[pb.CopiedOffset]:
-    """Lists the next offsets that a link has stored in some topics, which are given as names by id."""
-    own, ids = group_offset.c, {name: topic_id for topic_id, name in topics.items()}
-    key = (own.group_id, own.topic, own.partition)
-    query = select(*key, own.offset).where(has_text_of(own.topic, ids))
+    """Returns the next page of the consumer group offsets that a link has copied.
+
+    `topics` maps the ids of the topics to list to their names. `after` is the last offset of the
+    previous page, or None for the first page.
+    """
+    columns, ids_by_name = group_offset.c, {name: topic_id for topic_id, name in topics.items()}
+    key = (columns.group_id, columns.topic, columns.partition)
+    query = select(*key, columns.offset).where(has_text_of(columns.topic, ids_by_name))
     if after is not None:
         query = query.where(
             tuple_(*key) > (after.group_id, topics[after.topic_id], after.partition)
         )
-    query = query.where(own.commit_timestamp_ms == _COPIED).order_by(*key).limit(_PAGE)
+    query = query.where(columns.commit_timestamp_ms == _COPIED).order_by(*key).limit(_PAGE)
     return [
         pb.CopiedOffset(
             group_id=row.group_id,
-            topic_id=ids[row.topic],
+            topic_id=ids_by_name[row.topic],
             partition=row.partition,
             offset=row.offset,
         )
@@ -197,13 +212,17 @@ async def copied_page(
 async def share_page(
     connection: AsyncConnection, topics: Mapping[str, str], after: pb.CopiedOffset | None
 ) -> list[pb.CopiedOffset]:
-    """Lists the next start offsets of share groups, like `copied_page`."""
-    own = share_state.c
-    key = (own.group_id, own.topic_id, own.partition)
-    query = select(*key, own.start_offset).where(has_id_of(own.topic_id, map(_key, topics)))
+    """Returns the next page of the share group start offsets that a link has copied.
+
+    Rows that a broker has claimed are left out. `topics` has the ids of the topics to list as its
+    keys. `after` is the last offset of the previous page, or None for the first page.
+    """
+    columns = share_state.c
+    key = (columns.group_id, columns.topic_id, columns.partition)
+    query = select(*key, columns.start_offset).where(has_id_of(columns.topic_id, map(_key, topics)))
     if after is not None:
         query = query.where(tuple_(*key) > (after.group_id, _key(after.topic_id), after.partition))
-    query = query.where(own.token == 0, own.start_offset >= 0).order_by(*key).limit(_PAGE)
+    query = query.where(columns.token == 0, columns.start_offset >= 0).order_by(*key).limit(_PAGE)
     return [
         pb.CopiedOffset(
             group_id=row.group_id,
@@ -219,25 +238,30 @@ async def share_page(
 async def read_settings(
     connection: AsyncConnection, request: pb.ReadClientSettingsRequest
 ) -> pb.ReadClientSettingsResponse:
-    """Reads the settings of the live brokers, the configs of some groups, and which topics of a
-    link nobody may write to.
+    """Reads the settings that a link's clients will meet in this cluster.
+
+    The response has the effective settings of each live broker, the configs of the requested
+    groups, and the topics of the requested link that an ACL denies everyone to write to.
     """
     query = select(broker.c.broker_id, broker.c.topic_defaults).where(broker.c.alive)
-    files = {
+    static_by_broker = {
         str(row.broker_id): row.topic_defaults or {} for row in await connection.execute(query)
     }
-    groups = {
+    group_by_config_name = {
         GROUP_CONFIG_PREFIX + quote(group_id, safe=""): group_id for group_id in request.group_ids
     }
-    named = select(broker_config).where(has_text_of(broker_config.c.name, ["", *files, *groups]))
-    dynamic = {row.name: row.configs for row in await connection.execute(named)}
+    # A config row is named after a broker id or a group. The empty name is for all brokers.
+    config_query = select(broker_config).where(
+        has_text_of(broker_config.c.name, ["", *static_by_broker, *group_by_config_name])
+    )
+    dynamic = {row.name: row.configs for row in await connection.execute(config_query)}
     response = pb.ReadClientSettingsResponse()
-    for name, values in files.items():
+    for name, values in static_by_broker.items():
         response.brokers[int(name)].values.update(
             values | dynamic.get("", {}) | dynamic.get(name, {})
         )
-    for name in groups.keys() & dynamic.keys():
-        response.groups[groups[name]].values.update(dynamic[name])
+    for name in group_by_config_name.keys() & dynamic.keys():
+        response.groups[group_by_config_name[name]].values.update(dynamic[name])
     if request.link:
         response.unwritable_topics.extend(
             await connection.scalars(_UNWRITABLE, {"link": request.link})
@@ -253,6 +277,7 @@ async def adopt_offsets(connection: AsyncConnection, topic_id: uuid.UUID) -> Non
 
 
 def _columns(offsets: Sequence[pb.CopiedOffset]) -> dict[str, list[object]]:
+    """Returns the offsets as one list per field, for the array parameters of a statement."""
     columns: dict[str, list[object]] = {
         name: [getattr(offset, name) for offset in offsets] for name in _FIELDS
     }

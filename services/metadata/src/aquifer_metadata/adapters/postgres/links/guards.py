@@ -92,61 +92,74 @@ async def check_may_delete(
     *,
     force: bool,
 ) -> None:
-    """Raises `PreconditionError` while a link's topics are being promoted, or without `force` if
-    either side may have the only copy of a record.
+    """Raises `PreconditionError` unless a link and its unpromoted `topics` can be deleted.
+
+    A link is never deleted while one of its topics is being promoted. Without `force`, it is also
+    kept if a fence may be left at the source, or if either cluster may have the only copy of a
+    record.
     """
     name = stored.link.name
-    see = f"see `aquifer link status {shell_arguments(name)}`"
+    status_hint = f"see `aquifer link status {shell_arguments(name)}`"
     pending = await load_promotion(connection, name)
     requested = set(pending.topics if pending else ())
     if promoting := [topic.name for topic in topics if topic.sealed or topic.name in requested]:
         raise PreconditionError(
-            f"the promotion of {promoting[0]} is under way; {see}", reason=ErrorReason.NOT_READY
+            f"the promotion of {promoting[0]} is under way; {status_hint}",
+            reason=ErrorReason.NOT_READY,
         )
     if force:
         return
     report = pb.LinkReport.FromString(await connection.scalar(_FRESH_REPORT, {"name": name}) or b"")
     if cause := _left_at_source(stored, report) or await _lost_copies(connection, stored):
         raise PreconditionError(cause, reason=ErrorReason.NOT_READY)
-    at_source = {
+    confirmed_at_source = {
         topic.topic_id
         for topic in report.topics
         if topic.seen_ms and not (report.problem or topic.problem or topic.has_diverged)
     }
-    doubtful = [
+    unconfirmed_ids = [
         to_uuid(KafkaUuid.parse(topic.topic_id))
         for topic in topics
-        if topic.topic_id not in at_source
+        if topic.topic_id not in confirmed_at_source
     ]
-    if only := await connection.scalar(_WITH_RECORDS, {"topic_ids": doubtful}):
+    if topic_with_records := await connection.scalar(_WITH_RECORDS, {"topic_ids": unconfirmed_ids}):
         raise PreconditionError(
-            f"{only} may be the only copy of its records, because the link cannot confirm that "
-            f"the source has them; {see}. To keep it, run "
-            f"`aquifer link promote {shell_arguments(name, only, options='--force')}`; to delete "
+            f"{topic_with_records} may be the only copy of its records, because the link cannot confirm that "
+            f"the source has them; {status_hint}. To keep it, run "
+            f"`aquifer link promote {shell_arguments(name, topic_with_records, options='--force')}`; to delete "
             "it, add --force",
             reason=ErrorReason.NOT_READY,
         )
 
 
 def _left_at_source(stored: pb.StoredLink, report: pb.LinkReport) -> str:
-    """Says what nothing would report once the link is gone, with the remedy, or returns an empty text."""
-    link, watched = stored.link, {row.topic_id: row for row in report.topics}
+    """Describes what deleting the link would leave unnoticed at the source, with the remedy.
+
+    That is a fence, or records that a promoted topic may lack according to the manager's `report`.
+    Returns an empty string if there is neither.
+    """
+    link, topic_reports = (
+        stored.link,
+        {progress.topic_id: progress for progress in report.topics},
+    )
     if stored.fenced:
         return (
             f"writes to {stored.fenced[0]} may still be denied at the source; run "
             f"{unfence_command(link.name, needs_login=bool(link.key_id))}, or add --force"
         )
-    if not link.bootstrap:
+    if not link.bootstrap:  # The link has no source to read.
         return ""
     for promoted in stored.promoted:
-        row = watched.get(promoted.topic_id)
-        if row is not None and row.lag:
+        progress = topic_reports.get(promoted.topic_id)
+        if progress is not None and progress.lag:
             return (
-                f"only the source has {row.left_behind or f'{row.lag:,} offsets of {row.name}'}; "
+                f"only the source has {progress.left_behind or f'{progress.lag:,} offsets of {progress.name}'}; "
                 "copy those records yourself, and add --force"
             )
-        if row is None or not row.seen_ms or report.problem or row.problem:
-            cause = report.problem or (row and row.problem) or "no manager has looked lately"
+        if progress is None or not progress.seen_ms or report.problem or progress.problem:
+            cause = (
+                report.problem or (progress and progress.problem) or "no manager has looked lately"
+            )
             return (
                 f"the source may have records that {promoted.name} lacks, and cannot be read "
                 f"({cause}); if it is gone for good, add --force"
@@ -155,16 +168,22 @@ def _left_at_source(stored: pb.StoredLink, report: pb.LinkReport) -> str:
 
 
 async def _lost_copies(connection: AsyncConnection, stored: pb.StoredLink) -> str:
-    """Names copied offsets that a promoted topic has lost, with the remedy, or returns an empty text."""
+    """Describes the first gap in the offsets that were copied to a promoted topic, with the remedy.
+
+    The source may still have those records. Returns an empty string if there is no such gap, or if
+    the link has no source brokers.
+    """
     promoted = {to_uuid(KafkaUuid.parse(topic.topic_id)): topic for topic in stored.promoted}
     if not (stored.link.bootstrap and promoted):
         return ""
     for gap in await _GAPS.rows(connection, {"topic_ids": list(promoted)}):
-        topic, number = promoted[gap.topic_id], gap.partition
-        copied = topic.end_offsets[number] if number < len(topic.end_offsets) else 0
-        if lost := range(gap.start_offset, min(gap.end_offset, copied)):
+        topic, partition = promoted[gap.topic_id], gap.partition
+        copied_end_offset = (
+            topic.end_offsets[partition] if partition < len(topic.end_offsets) else 0
+        )
+        if lost := range(gap.start_offset, min(gap.end_offset, copied_end_offset)):
             return (
-                f"{topic.name}-{number} has lost the offsets {offsets_text(lost)}, which the "
+                f"{topic.name}-{partition} has lost the offsets {offsets_text(lost)}, which the "
                 "source may still have; copy those records yourself, and add --force"
             )
     return ""

@@ -1,4 +1,8 @@
-"""`AuditStore` on PostgreSQL."""
+"""Stores what the audit compares and finds: stored offsets, known log bounds, and gaps.
+
+A gap is *accepted* once the loss of its records is acknowledged as final. Until then, a later audit
+can find the records and remove the gap.
+"""
 
 import uuid
 from collections import defaultdict
@@ -173,19 +177,31 @@ class SqlAuditStore:
         self._signal = signal
 
     async def changed_topics(self, cursor: str) -> ChangedTopics:
+        """Returns the next cursor, the topics that have changed since `cursor`, and the cluster version.
+
+        The topics are None if it is unknown which have changed.
+        """
+
         async def work(connection: AsyncConnection) -> ChangedTopics:
-            following, marks = await changes_since(connection, cursor, [Subject.TOPIC])
+            next_cursor, marks = await changes_since(connection, cursor, [Subject.TOPIC])
             topic_ids = None
             if marks is not None:
                 marked = marks.get(Subject.TOPIC, ())
                 topic_ids = [from_uuid(uuid.UUID(mark.topic)) for mark in marked]
-            return ChangedTopics(following, topic_ids, await change_log.current_version(connection))
+            return ChangedTopics(
+                next_cursor, topic_ids, await change_log.current_version(connection)
+            )
 
         return await self._database.snapshot(work)
 
     async def stored_offsets(
         self, topic: str, topic_ids: Sequence[KafkaUuid] = ()
     ) -> AsyncIterator[Sequence[StoredOffsets]]:
+        """Yields pages of the offsets that each partition has in remote segments and in the journal.
+
+        A `topic` name or `topic_ids` restrict the partitions; an empty value does not.
+        """
+        # Each page starts after this key, and the initial key sorts before every partition.
         values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
         values["topic_ids"] = list(map(to_uuid, topic_ids))
         query = _SOME_STORED if topic_ids else _ALL_STORED
@@ -210,15 +226,19 @@ class SqlAuditStore:
     async def revise(
         self, topic_id: KafkaUuid, *, lost: Sequence[Gap], found: Sequence[Gap]
     ) -> None:
+        """Records the `lost` offsets of a topic as gaps, and removes the `found` offsets from its gaps.
+
+        Accepted gaps do not change.
+        """
         key = to_uuid(topic_id)
         _check_offsets([*lost, *found])
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
-            reported = [gap._replace(accepted=False) for gap in lost]
-            await record_gaps(connection, key, reported, found)
-            if numbers := list({gap.partition for gap in found}):
-                await connection.execute(_TOUCH, {"topic_id": key, "partitions": numbers})
+            unaccepted = [gap._replace(accepted=False) for gap in lost]
+            await record_gaps(connection, key, unaccepted, found)
+            if partitions := list({gap.partition for gap in found}):
+                await connection.execute(_TOUCH, {"topic_id": key, "partitions": partitions})
             if await load_hosted_topics(connection, [key]):
                 changes.topic_ids.add(key)
             await changes.finish()
@@ -229,6 +249,7 @@ class SqlAuditStore:
     async def early_deletions(
         self, retention_ms: Mapping[KafkaUuid, int]
     ) -> Sequence[EarlyDeletion]:
+        """Returns the offsets of segments that were deleted in the last day, well before their retention time."""
         values = {
             "topic_ids": list(map(to_uuid, retention_ms)),
             "retention_ms": list(retention_ms.values()),
@@ -246,6 +267,7 @@ class SqlAuditStore:
     async def known_bounds(
         self, topic: str, topic_ids: Sequence[KafkaUuid] = ()
     ) -> AsyncIterator[Sequence[StoredBounds]]:
+        """Yields pages of the log bounds that were last recorded, for the given topics or for all."""
         ids = list(map(to_uuid, topic_ids))
         listing, last = partial(log_bounds.list_bounds, topic=topic, topic_ids=ids), None
         while page := await self._database.read(partial(listing, after=last)):
@@ -264,6 +286,16 @@ class SqlAuditStore:
     async def accept(
         self, topic_id: KafkaUuid, gaps: Sequence[Gap], moved_partitions: Collection[int] = ()
     ) -> None:
+        """Records a topic's `gaps` as accepted, and accepts the losses in the known bounds of `moved_partitions`.
+
+        For a topic that was restored for Apache Kafka, only the gaps are recorded. For a topic of
+        broker nodes, the obsolete gaps of all topics are deleted as well.
+
+        Raises:
+            RemoteResourceNotFoundError: No topic has this id.
+            InvalidRequestError: A gap is empty, has a negative offset, or names no partition of the
+                topic.
+        """
         key, accepted = to_uuid(topic_id), [gap._replace(accepted=True) for gap in gaps]
 
         async def work(connection: AsyncConnection) -> None:
@@ -305,27 +337,35 @@ def _check_offsets(gaps: Sequence[Gap]) -> None:
 async def record_gaps(
     connection: AsyncConnection, topic_id: uuid.UUID, gaps: Sequence[Gap], found: Sequence[Gap] = ()
 ) -> None:
-    """Merges gaps with a topic's recorded ones, and removes the `found` offsets.
+    """Merges `gaps` with a topic's recorded gaps, and removes the `found` offsets from the result.
 
-    Accepted gaps stay, and stay accepted. Idempotent.
+    Accepted gaps are never removed, and stay accepted. Idempotent.
     """
-    if not (numbers := {gap.partition for gap in (*gaps, *found)}):
+    if not (partitions := {gap.partition for gap in (*gaps, *found)}):
         return
-    taken = delete(offset_gap).where(
-        offset_gap.c.topic_id == topic_id, offset_gap.c.partition.in_(numbers)
+    # The partitions' rows are read by deleting them, and the merged gaps are inserted anew.
+    deletion = delete(offset_gap).where(
+        offset_gap.c.topic_id == topic_id, offset_gap.c.partition.in_(partitions)
     )
-    known = [row.gap for row in await Query(GapRow, taken.returning(offset_gap)).rows(connection)]
-    ranges = defaultdict(list)
-    for gap in (*known, *gaps):
+    recorded = [
+        row.gap for row in await Query(GapRow, deletion.returning(offset_gap)).rows(connection)
+    ]
+    ranges = defaultdict(list)  # By partition, and by whether the gap is accepted.
+    for gap in (*recorded, *gaps):
         ranges[gap.partition, gap.accepted].append(gap.offsets)
     result = []
-    for number in numbers:
-        accepted = merged(ranges[number, True])
-        result += [Gap(number, offsets.start, offsets.stop, accepted=True) for offsets in accepted]
-        settled = [*accepted, *(gap.offsets for gap in found if gap.partition == number)]
+    for partition in partitions:
+        accepted = merged(ranges[partition, True])
         result += [
-            Gap(number, offsets.start, offsets.stop)
-            for offsets in without(ranges[number, False], settled)
+            Gap(partition, offsets.start, offsets.stop, accepted=True) for offsets in accepted
+        ]
+        accepted_or_found = [
+            *accepted,
+            *(gap.offsets for gap in found if gap.partition == partition),
+        ]
+        result += [
+            Gap(partition, offsets.start, offsets.stop)
+            for offsets in without(ranges[partition, False], accepted_or_found)
         ]
     if result:
         await connection.execute(

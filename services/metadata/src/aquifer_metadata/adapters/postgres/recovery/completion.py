@@ -1,5 +1,12 @@
-"""Second transaction of a recovery: assigns partitions once every broker has reported its logs, and
-the journal is restored.
+"""The last transaction of a recovery, which decides the topics and assigns their partitions.
+
+It runs once every broker has reported its logs and the journal is restored. A topic's *evidence* is
+all that was found of it: its restored metadata, the logs on brokers' disks, its remote segments,
+and its logs in the journal. A *stray* is a log that a broker has set aside as `*-stray`; the
+recovery *adopts* it if the partition continues from it.
+
+Where a function takes both `evidence` and `topics`, they describe the same topics in the same
+order.
 """
 
 from collections.abc import Sequence
@@ -152,7 +159,13 @@ WHERE topic_id = :topic_id AND partition = :partition AND highest_offset >= gap.
 
 
 async def complete(changes: ClusterTransaction, state: RecoveryState, fates: Fates) -> None:
-    """Writes the recovered topics. Leaders are elected when the brokers register."""
+    """Chooses the recovered topics from all evidence, writes them, and aligns the other tables with them.
+
+    That covers the trash, the journal's logs, group offsets, the offsets from which copying
+    resumes, and the kept starts. The topics that have a journal log but were not recovered are
+    added to `state.excluded_topic_ids`, which the caller must save. Leaders are elected later, when
+    the brokers register.
+    """
     connection = changes.connection
     reports = [
         LogReport(
@@ -173,7 +186,8 @@ async def complete(changes: ClusterTransaction, state: RecoveryState, fates: Fat
         restored, reports, remote, excluded, unproven, journal=journal, forgotten_ms=forgotten_ms
     )
     if not reports:
-        # Other topics need a broker for their replicas. Their segments stay recorded.
+        # Without a broker's report, a topic that is neither restored nor coordinated has no broker
+        # for its replicas. It is left out, and its segments stay recorded.
         evidence = [
             candidate for candidate in evidence if candidate.restored or candidate.is_coordinated
         ]
@@ -182,6 +196,7 @@ async def complete(changes: ClusterTransaction, state: RecoveryState, fates: Fat
     await replace_topics(connection, topics)
     await forget_other_bounds(connection)
     changes.topic_ids.update(to_uuid(topic.topic_id) for topic in topics)
+    # A restored topic is not recovered if the evidence gives its name to another topic id.
     replaced = [
         candidate for candidate in restored if to_uuid(candidate.topic_id) not in changes.topic_ids
     ]
@@ -192,7 +207,7 @@ async def complete(changes: ClusterTransaction, state: RecoveryState, fates: Fat
     await _align_logs(connection, evidence, topics)
     superseded = {to_uuid(journaled.topic_id) for journaled in journal} - changes.topic_ids
     state.excluded_topic_ids = sorted({*state.excluded_topic_ids, *superseded})
-    await _align_offsets(connection, evidence, topics)
+    await _rewind_groups_of_lost_logs(connection, evidence, topics)
     await _resume_copies(connection, [*evidence, *trashed])
     for candidate in evidence:
         if candidate.has_needless_copies:
@@ -211,23 +226,28 @@ async def adopted_strays(connection: AsyncConnection) -> list[LocalLog]:
 async def _keep_adopted_strays(
     connection: AsyncConnection, evidence: Sequence[TopicEvidence], reports: Sequence[LogReport]
 ) -> None:
+    """Reduces the strays in each broker's stored report to those that the recovered topics continue from."""
     for report in reports:
         if report.strays:
             adopted = [
-                asdict(holders[report.broker_id])
+                asdict(logs_by_broker[report.broker_id])
                 for topic in evidence
-                for holders in topic.strays.values()
-                if report.broker_id in holders
+                for logs_by_broker in topic.strays.values()
+                if report.broker_id in logs_by_broker
             ]
-            own_row = recovery_report.c.broker_id == report.broker_id
-            await connection.execute(update(recovery_report).where(own_row).values(strays=adopted))
+            is_brokers_row = recovery_report.c.broker_id == report.broker_id
+            await connection.execute(
+                update(recovery_report).where(is_brokers_row).values(strays=adopted)
+            )
 
 
 async def _align_logs(
     connection: AsyncConnection, evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
 ) -> None:
-    """Gives every coordinated partition a log, even if the bucket has nothing of it, and deletes
-    all other logs outside the trash.
+    """Makes the journal's logs match the recovered topics.
+
+    Every coordinated partition gets a log, even if the bucket has nothing of it, unless a link is
+    still copying its topic. All other logs are deleted, except those of topics in the trash.
     """
     partitions = [
         (to_uuid(topic.topic_id), partition.partition)
@@ -240,9 +260,14 @@ async def _align_logs(
     await start_logs(connection, partitions)
 
 
-async def _align_offsets(
+async def _rewind_groups_of_lost_logs(
     connection: AsyncConnection, evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
 ) -> None:
+    """Moves groups back to the end of the remote segments in each partition that no disk has a log of.
+
+    Otherwise a group would skip the new records that take the offsets of the lost ones. Coordinated
+    topics are left alone.
+    """
     lost = [
         {"topic_id": to_uuid(topic.topic_id), "topic": topic.name, "partition": number}
         for candidate, topic in zip(evidence, topics, strict=True)
@@ -254,17 +279,21 @@ async def _align_offsets(
 
 
 async def _resume_copies(connection: AsyncConnection, evidence: Sequence[TopicEvidence]) -> None:
-    """Makes leaders copy the records that the segments lack and a disk or the journal still has."""
+    """Makes leaders copy the records that the remote segments lack, but a disk or the journal still has.
+
+    It lowers each partition's highest copied offset to its first hole at or above `local_start`,
+    the offset from which the disks or the journal have the records.
+    """
     tiered = []
     for candidate in evidence:
-        for number in candidate.remote:
-            if number in candidate.journal:
-                local_start = candidate.journal[number].released_offset
-            elif number in candidate.local and not candidate.is_coordinated:
-                local_start = max(log.start_offset for log in candidate.local[number].values())
+        for partition in candidate.remote:
+            if partition in candidate.journal:
+                local_start = candidate.journal[partition].released_offset
+            elif partition in candidate.local and not candidate.is_coordinated:
+                local_start = max(log.start_offset for log in candidate.local[partition].values())
             else:
                 continue
-            key = {"topic_id": to_uuid(candidate.topic_id), "partition": number}
+            key = {"topic_id": to_uuid(candidate.topic_id), "partition": partition}
             tiered.append(key | {"local_start": local_start})
     if tiered:
         await connection.execute(_RESUME_COPY_AT_GAP, tiered)
@@ -274,11 +303,14 @@ async def _resume_copies(connection: AsyncConnection, evidence: Sequence[TopicEv
 def _untiered_starts(
     evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
 ) -> dict[Key, int]:
-    """Returns the log starts that have risen, of the topics whose disks have the whole log."""
+    """Returns the log start offset of each untiered partition whose log starts above 0.
+
+    The offset is the highest that any broker's disk shows.
+    """
     return {
-        (to_uuid(topic.topic_id), number): start_offset
+        (to_uuid(topic.topic_id), partition): start_offset
         for candidate, topic in zip(evidence, topics, strict=True)
         if not is_true(topic.configs, REMOTE_STORAGE_ENABLE)
-        for number, holders in candidate.local.items()
-        if (start_offset := max((log.start_offset for log in holders.values()), default=0))
+        for partition, logs_by_broker in candidate.local.items()
+        if (start_offset := max((log.start_offset for log in logs_by_broker.values()), default=0))
     }

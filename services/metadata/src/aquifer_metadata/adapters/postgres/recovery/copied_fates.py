@@ -1,6 +1,9 @@
-"""Carries `kept_start` through the bucket.
+"""Exports the table `kept_start` for a copy in the bucket, and restores the table from that copy.
 
-The cluster manifest has only a summary, and none is written beside Apache Kafka.
+A row holds the *fate* of a partition's deleted records: the kept start, below which they are
+erased, and the *steps*, which are the rises of the log start that the kept start has yet to follow.
+The table needs its own copy because the cluster manifest has only a summary of it, and no manifest
+is written beside Apache Kafka.
 """
 
 import uuid
@@ -81,6 +84,11 @@ class SqlKeptStartCopies:
         self._fates = fates
 
     async def export(self) -> AsyncIterator[tuple[str, bytes]]:
+        """Yields the cluster's id with each page of `kept_start`, encoded as JSON.
+
+        Raises:
+            UnavailableError: The database awaits its rebuild.
+        """
         after = {"topic_id": uuid.UUID(int=0), "partition": -1}
         while rows := await self._database.fetch(_EXPORT, after):
             if (row := rows[0]).is_rebuilding:
@@ -91,23 +99,41 @@ class SqlKeptStartCopies:
             after = {"topic_id": row.topic_id, "partition": row.partition}
 
     async def restore(self, page: bytes, *, is_own: bool, trashed: Collection[KafkaUuid]) -> None:
+        """Merges one exported page into `kept_start`, for the partitions that the database knows.
+
+        Args:
+            is_own: Whether this cluster exported the page. Otherwise the page counts only for
+                topics that no broker node hosts, because a rebuild beside Apache Kafka changes the
+                cluster's id.
+            trashed: Topics that count as known because the trash has something of them.
+
+        Raises:
+            CorruptDataError: The page is invalid.
+        """
         try:
             copies = {(each.topic_id, each.partition): each for each in _PAGE.validate_json(page)}
         except ValidationError as error:
             raise CorruptDataError(f"a copy of the kept starts is corrupt: {error}") from error
-        wanted = set(map(to_uuid, trashed))
-        if named := [dict(e) for key, e in sorted(copies.items()) if key[0] in wanted and e.topic]:
-            await self._database.write(lambda connection: connection.execute(_NAME, named))
+        trashed_ids = set(map(to_uuid, trashed))
+        # A row with the topic's name makes a trashed partition known. `key[0]` is the topic id.
+        if trashed_rows := [
+            dict(entry)
+            for key, entry in sorted(copies.items())
+            if key[0] in trashed_ids and entry.topic
+        ]:
+            await self._database.write(lambda connection: connection.execute(_NAME, trashed_rows))
 
-        def completed(key: Key, row: FateRow) -> KeptStart:
+        def merged_with_copy(key: Key, row: FateRow) -> KeptStart:
             kept = kept_start_of(row.start_offset, row.steps).at(self._fates.earlier_ms(row))
-            if row.configs is not None and not is_own:
+            is_hosted = row.configs is not None
+            if is_hosted and not is_own:
                 return kept
             return kept.completed_by(kept_start_of(copies[key].start_offset, copies[key].steps))
 
-        await self._fates.change(copies, completed)
+        await self._fates.change(copies, merged_with_copy)
 
     async def record_trashed_ends(self, ends: Sequence[TrashedEnd]) -> None:
+        """Records where each partition's segments in the trash end, when they went there, and for how long."""
         rows = [
             {
                 "topic_id": to_uuid(end.partition.topic_id),

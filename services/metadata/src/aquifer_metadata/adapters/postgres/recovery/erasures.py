@@ -1,9 +1,12 @@
 """Carries the erasure of deleted topics through a recovery.
 
-A deletion that is only marked can be undone without a trace in the bucket, so the manifest lists
-only those that have started. An export first starts those that are due, as a manager could at any
-moment. Finished ones stay listed until the topic is forgotten, because WAL files and a replica of
-the bucket may still have its records.
+The deletion of a topic's remote partitions is first *marked*, then *started*, then *finished*. From
+its start it cannot be undone, and is called an *erasure*.
+
+A marked deletion can be undone without a trace in the bucket, so the cluster manifest lists only
+erasures. An export first starts the deletions that are due, as a manager could at any moment. A
+finished erasure stays listed until the topic is forgotten, because WAL files and a replica of the
+bucket may still have the topic's records.
 """
 
 import json
@@ -110,9 +113,12 @@ async def start_erasures(connection: AsyncConnection, *, has_grace: bool) -> Non
 async def resume_erasures(
     connection: AsyncConnection, erased: Sequence[ErasedTopic], *, spared: Container[uuid.UUID]
 ) -> set[uuid.UUID]:
-    """Starts deletions again, and returns their topics. Call it once segments and topics are restored. Idempotent.
+    """Starts the deletion of the `erased` topics again, and returns the ids of those that it started.
 
-    The topics of `spared` are left alone. So is one with a later copy, because its id has been used again.
+    Call it once segments and topics are restored. Idempotent.
+
+    The topics in `spared` are left alone. So is a topic with a segment that was copied after its
+    `given_up_ms`, because the topic's id has been used again.
     """
     rows = json.dumps(
         [topic.model_dump(mode="json") for topic in erased if topic.topic_id not in spared]

@@ -1,4 +1,8 @@
-"""Resumes the deletion of the segments that a topic gave up when it left tiering, or its conversion was cancelled."""
+"""Resumes, after a restore, the deletion of the remote segments that a topic has given up.
+
+A topic *gives up* its segments when its tiering is disabled or its conversion is cancelled. The
+cluster manifest records the time as each partition's `given_up_ms`.
+"""
 
 import uuid
 from typing import Final
@@ -17,21 +21,22 @@ WHERE topic_id = :topic_id AND p.delete_state IS NULL
 
 
 async def resume_deletions(connection: AsyncConnection, manifest: ClusterManifest) -> None:
-    """Marks the segments that topics had given up for deletion again.
+    """Marks for deletion, again, the segments that the manifest's topics had given up.
 
     Call it once the stored segments are recorded. Idempotent.
 
-    Tiering cannot be enabled again before all given-up segments are deleted. So a later copy shows
-    that the manifest has missed that change, and tiering is enabled in it instead.
+    Tiering cannot be enabled again before all given-up segments are deleted. A segment that was
+    copied later therefore shows that tiering was enabled again after the manifest. For such a
+    topic, nothing is marked, and tiering is enabled in `manifest` instead.
     """
     for topic in manifest.topics:
         given_up_ms = max((partition.given_up_ms for partition in topic.partitions), default=0)
         if not given_up_ms or is_true(topic.configs, REMOTE_STORAGE_ENABLE):
             continue
-        copied_ms = await connection.scalar(_LAST_COPY, {"topic_id": topic.topic_id})
-        if copied_ms is not None and copied_ms > given_up_ms:
+        last_copied_ms = await connection.scalar(_LAST_COPY, {"topic_id": topic.topic_id})
+        if last_copied_ms is not None and last_copied_ms > given_up_ms:
             topic.configs[REMOTE_STORAGE_ENABLE] = "true"
-        elif copied_ms is not None:
+        elif last_copied_ms is not None:
             await give_up(connection, topic.topic_id, topic.name, given_up_ms)
 
 

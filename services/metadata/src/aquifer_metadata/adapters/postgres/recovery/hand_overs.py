@@ -16,15 +16,18 @@ from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
 def apply_hand_overs(
     manifest: ClusterManifest, hand_overs: Sequence[HandOver]
 ) -> dict[TopicIdPartition, SealedLog]:
-    """Gives each topic, also in the trash, the configs of a hand-over that is newer than the
-    manifest, so that its conversion resumes.
+    """Updates the manifest's topics from newer hand-overs, so that their conversions resume.
+
+    A topic, even one in the trash, gets the configs of any hand-over that is newer than the
+    manifest.
 
     Returns:
-        The sealed logs whose bounds the manifest may lack. It may lack their topics or partitions
-        too.
+        The sealed logs whose bounds the manifest may lack: those of the newer hand-overs, and those
+            of topics that are still being converted. The manifest may lack their topics or
+            partitions too.
     """
     topics = {topic.topic_id: topic for topic in manifest.topics}
-    trash = {kept.topic_id: kept for kept in manifest.trash}
+    trash = {trashed.topic_id: trashed for trashed in manifest.trash}
     needed = []
     for hand_over in sorted(hand_overs, key=attrgetter("version")):
         topic_id = to_uuid(hand_over.topic_id)

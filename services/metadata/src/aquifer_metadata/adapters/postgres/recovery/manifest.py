@@ -33,7 +33,7 @@ from aquifer_metadata.adapters.postgres.recovery.decisions import (
 from aquifer_metadata.adapters.postgres.recovery.erasures import ERASED, ErasedTopic
 
 FORMAT: Final = 2
-"""That of a manifest with a partition outside the first shard. Any other has format 1."""
+"""The format of a manifest with a partition outside the first shard. Any other has format 1."""
 MAX_JSON_BYTES: Final = 1024**3
 _ROWS_PER_STEP: Final = 1000
 
@@ -127,6 +127,8 @@ class _ShareState(BaseModel):
 
 
 class _DeletedTopic(BaseModel):
+    """A topic in the trash. `partitions` has each partition's saved state, in the order of their numbers."""
+
     topic_id: uuid.UUID
     name: str
     configs: dict[str, str]
@@ -138,15 +140,16 @@ class _DeletedTopic(BaseModel):
     restored_from: uuid.UUID | None = None
 
     def as_topic(self) -> _Topic:
+        """Returns the topic in the form of an existing one, with defaults for any state that was not saved."""
         partitions = [
             _Partition(
                 partition=number,
-                replicas=kept.get("replicas", ()),
-                leader_epoch=kept.get("leader_epoch", 0),
-                partition_epoch=kept.get("partition_epoch", 0),
-                log_start_offset=kept.get("log_start_offset"),
+                replicas=saved.get("replicas", ()),
+                leader_epoch=saved.get("leader_epoch", 0),
+                partition_epoch=saved.get("partition_epoch", 0),
+                log_start_offset=saved.get("log_start_offset"),
             )
-            for number, kept in enumerate(self.partitions)
+            for number, saved in enumerate(self.partitions)
         ]
         return _Topic(
             topic_id=self.topic_id, name=self.name, configs=self.configs, partitions=partitions
@@ -394,9 +397,10 @@ async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
     """Builds the manifest of the database's current state."""
 
     async def rows(query: Executable) -> list[dict[str, Any]]:
+        """Returns a query's rows as dicts, and lets other tasks run between batches of them."""
         fetched: list[dict[str, Any]] = []
-        for step in (await connection.execute(query)).mappings().partitions(_ROWS_PER_STEP):
-            fetched.extend(map(dict, step))
+        for batch in (await connection.execute(query)).mappings().partitions(_ROWS_PER_STEP):
+            fetched.extend(map(dict, batch))
             await asyncio.sleep(0)
         return fetched
 
@@ -413,7 +417,7 @@ async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
     fields["credentials"] = await rows(CREDENTIALS)
     fields["decisions"] = await recovered_decisions(connection)
     for name, table in (*COPIED_TABLES.items(), ("gaps", tables.offset_gap)):
-        if name not in fields:
+        if name not in fields:  # `deleted_topics` was read above, with a query of its own.
             fields[name] = await rows(select(table).order_by(*table.primary_key))
     return ClusterManifest.model_validate(fields)
 
@@ -442,7 +446,7 @@ def decode(data: bytes) -> ClusterManifest:
     """
     try:
         with gzip.open(io.BytesIO(data)) as file:
-            # One read would allocate the whole limit.
+            # Reading the whole limit in one call would allocate all of it, so this reads by the MiB.
             content = b"".join(islice(iter(lambda: file.read(1 << 20), b""), MAX_JSON_BYTES >> 20))
         if (stored_format := _Header.model_validate_json(content).format) > FORMAT:
             raise InvalidRequestError(

@@ -1,6 +1,12 @@
 """Keeps the encoded cluster manifest current, by reading only what has changed.
 
-Its result decodes to what `read_manifest` returns for the same snapshot.
+The result decodes to what `read_manifest` returns for the same snapshot.
+
+Triggers record a *mark* for each change. A mark has a *subject*, which is the kind of thing that
+changed, and names the topic or group. Each list of the manifest is a `PackedList`: compressed JSON
+entries under two-part keys, where an update with empty text removes the entry. The manifest's other
+fields are its *header*. The encoded manifest is a sequence of gzip *members*, which readers
+decompress as one stream.
 """
 
 import asyncio
@@ -34,6 +40,8 @@ from aquifer_metadata.adapters.postgres.recovery.packed_list import Key, PackedL
 
 _SWEEP_INTERVAL_S: Final = 6 * 3600.0
 """Everything is read again this often, in case something was changed with the triggers disabled."""
+# The comma, quotes, colon and brackets of `,"name":[]`.
+_LIST_PUNCTUATION_BYTES: Final = 6
 _KEYS_PER_STEP: Final = 100
 _ROWS_PER_STEP: Final = 2000
 _SETTINGS: Final = ("broker_configs", "task_pauses", "acls", "client_quotas", "links")
@@ -128,13 +136,18 @@ class ManifestCache:
         return 0 if is_converting else int(self._header["version"])
 
     async def refresh(self, connection: AsyncConnection) -> None:
-        """Brings the manifest up to the connection's snapshot. If it fails halfway, the next call reads everything."""
+        """Brings the manifest up to the connection's snapshot.
+
+        It reads everything in the first call, every `_SWEEP_INTERVAL_S`, and after a call that
+        failed halfway. Otherwise it reads what is marked as changed.
+        """
         is_sweep_due = time.monotonic() >= self._sweep_due_s
         cursor, marks = await changes_since(
             connection, "" if is_sweep_due else self._cursor, list(Subject)
         )
         header = dict((await connection.execute(manifest.HEADER)).mappings().one())
         self._decisions = await recovered_decisions(connection)
+        # An empty cursor makes the next call read everything, in case this one fails.
         self._cursor = ""
         if marks is None:
             await self._read_all(connection)
@@ -144,7 +157,7 @@ class ManifestCache:
         self._revision, self._header, self._cursor = header.pop("revision"), header, cursor
 
     def encoded(self, decisions: Sequence[StoredDecision] = ()) -> Encoded:
-        """Returns the manifest, with further decisions."""
+        """Returns the manifest as gzip members, with `decisions` added to those of earlier rebuilds."""
         replicas = (topic.replicas for topic in self._topics.values())
         is_sharded = any(topic.is_sharded for topic in self._topics.values())
         header = {
@@ -153,22 +166,29 @@ class ManifestCache:
             "brokers": sorted(set(self._header["brokers"]).union(*replicas)),
             "decisions": [decision.model_dump() for decision in (*self._decisions, *decisions)],
         }
+        # The JSON is assembled around the compressed lists. `opening` is the text before the next
+        # list's field: the header without its closing brace, and then the previous list's bracket.
         opening = json.dumps(header).removesuffix("}")
         members, json_bytes = [], len(opening)
+        # Unlike the version, the revision does not rise when a WAL epoch merely passes.
         digests = [json.dumps(header | {"version": self._revision})]
         for name in (*_MODELS, "excluded_topic_ids"):
             entries = self._lists[name]
             members += [member(f'{opening},"{name}":['.encode()), *entries.members()]
             digests.append(str(entries.digest))
-            opening, json_bytes = "]", json_bytes + len(name) + 6 + entries.json_bytes
+            opening, json_bytes = (
+                "]",
+                json_bytes + len(name) + _LIST_PUNCTUATION_BYTES + entries.json_bytes,
+            )
         members.append(member(b"]}"))
-        used = max(
+        used_fraction = max(
             sum(map(len, members)) / MAX_MANIFEST_BYTES, json_bytes / manifest.MAX_JSON_BYTES
         )
         digest = hashlib.sha256(" ".join(digests).encode()).hexdigest()
-        return Encoded(members, digest, int(used * 100))
+        return Encoded(members, digest, int(used_fraction * 100))
 
     async def _read_all(self, connection: AsyncConnection) -> None:
+        """Empties the cache, and fills it again by treating everything in the database as marked."""
         self._lists.clear()
         self._topics, self._excluded = {}, frozenset()
         marks = defaultdict[Subject, set[Mark]](set)
@@ -182,15 +202,20 @@ class ManifestCache:
     async def _read_marked(
         self, connection: AsyncConnection, marks: Mapping[Subject, AbstractSet[Mark]]
     ) -> None:
+        """Reads the marked topics, settings, group offsets, groups and share states again."""
         topic_ids = [uuid.UUID(mark.topic) for mark in marks.get(Subject.TOPIC, ())]
         for start in range(0, len(topic_ids), _KEYS_PER_STEP):
             await self._read_topics(connection, topic_ids[start : start + _KEYS_PER_STEP])
-        if any(key in self._excluded or key not in self._topics for key in topic_ids):
+        may_change_exclusions = any(
+            key in self._excluded or key not in self._topics for key in topic_ids
+        )
+        if may_change_exclusions:
             await self._read_excluded(connection)
         if marks.get(Subject.SETTINGS):
             await self._read_settings(connection)
         for keys in _pages(marks.get(Subject.OFFSETS, ())):
             rows = (await connection.execute(_OFFSETS, _arrays(keys))).mappings()
+            # A key without rows keeps the empty text, which removes its entry.
             await self._lists["group_offsets"].update(
                 dict[Key, bytes].fromkeys(keys, b"") | dict(map(_offsets_entry, rows))
             )
@@ -203,9 +228,13 @@ class ManifestCache:
             await self._replace("share_states", states, _share_key, keys)
 
     async def _read_topics(self, connection: AsyncConnection, ids: Sequence[uuid.UUID]) -> None:
-        values, keys = {"topic_ids": ids}, [("", str(key)) for key in ids]
+        """Reads these topics again, and replaces their entries in every list that is about topics."""
+        values, keys = {"topic_ids": ids}, [("", str(topic_id)) for topic_id in ids]
+        # The old entries are removed, unless a row below replaces them.
         entries = {
-            (self._topics.pop(key).name, str(key)): b"" for key in ids if key in self._topics
+            (self._topics.pop(topic_id).name, str(topic_id)): b""
+            for topic_id in ids
+            if topic_id in self._topics
         }
         for row in await _rows(connection, manifest.SOME_TOPICS, values):
             self._topics[row["topic_id"]] = _summary(row)
@@ -218,7 +247,8 @@ class ManifestCache:
             ("kept_starts", manifest.SOME_KEPT_STARTS),
         ):
             await self._replace(name, await _rows(connection, query, values), _topic_key, keys)
-        if not self._topics.keys() >= set(ids) or self._excluded.intersection(ids):
+        is_any_missing = not self._topics.keys() >= set(ids)
+        if is_any_missing or self._excluded.intersection(ids):
             erased = await _rows(connection, manifest.SOME_ERASED, values)
             await self._replace("erased_topics", erased, _topic_key, keys)
         gaps = select(tables.offset_gap).where(has_id_of(tables.offset_gap.c.topic_id, ids))
@@ -226,6 +256,7 @@ class ManifestCache:
         await self._replace("gaps", rows, _topic_key, keys)
 
     async def _read_excluded(self, connection: AsyncConnection) -> None:
+        """Reads the ids of the topics that a recovery must not adopt, and updates the entries that differ."""
         excluded = frozenset(await connection.scalars(manifest.EXCLUDED))
         await self._lists["excluded_topic_ids"].update(
             {
@@ -236,6 +267,7 @@ class ManifestCache:
         self._excluded = excluded
 
     async def _read_settings(self, connection: AsyncConnection) -> None:
+        """Reads the tables of `_SETTINGS` and the credentials again. Each is one entry, under an empty key."""
         for name in _SETTINGS:
             table = manifest.COPIED_TABLES[name]
             rows = await _rows(connection, select(table).order_by(*table.primary_key))
@@ -250,7 +282,10 @@ class ManifestCache:
         key_of: Callable[[RowMapping], Key],
         keys: Iterable[Key],
     ) -> None:
-        """Replaces the entries of a list that have the rows' keys, and removes the others among `keys`."""
+        """Replaces the entries of the list `name` with `rows`, which are grouped by `key_of`.
+
+        Each of `keys` that no row has loses its entry.
+        """
         texts = defaultdict[Key, list[bytes]](list, {key: [] for key in keys})
         for count, row in enumerate(rows, 1):
             texts[key_of(row)].append(_json(name, row))
@@ -296,6 +331,11 @@ def _share_key(row: RowMapping) -> Key:
 
 
 def _offsets_entry(row: RowMapping) -> tuple[Key, bytes]:
+    """Returns the key and the JSON of one group's offsets in one topic, from a row of `_OFFSETS`.
+
+    PostgreSQL has encoded the JSON already. It is parsed again only if it has the marker of a group
+    id or metadata text that is stored in an escaped form.
+    """
     entry = row["entry"]
     if _ESCAPED_MARKER in entry:
         offsets = [

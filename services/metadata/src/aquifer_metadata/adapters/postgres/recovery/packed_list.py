@@ -1,4 +1,8 @@
-"""A long JSON list that is kept compressed, and changed without encoding all of it again."""
+"""A long JSON list that is kept compressed, and changed without encoding all of it again.
+
+The entries are sorted by key and divided into *blocks* of up to about `_BLOCK_BYTES`. Each block is
+one gzip member, and a change compresses only the blocks that it touches.
+"""
 
 import asyncio
 import gzip
@@ -62,14 +66,19 @@ class PackedList:
             yield block.packed
 
     async def update(self, changes: Mapping[Key, bytes]) -> None:
-        """Replaces entries, and removes those whose new text is empty. Other tasks run between the blocks."""
-        firsts = [block.first for block in self._blocks]
-        by_block = defaultdict[int, list[Key]](list)
+        """Adds or replaces entries, and removes those whose new text is empty.
+
+        Other tasks run between the blocks.
+        """
+        first_keys = [block.first for block in self._blocks]
+        keys_by_block = defaultdict[int, list[Key]](list)
+        # A key belongs to the last block that starts at or before it, or else to the first block.
         for key in changes:
-            by_block[max(0, bisect_right(firsts, key) - 1)].append(key)
-        for number in sorted(by_block, reverse=True):
-            entries = _unpacked(self._blocks[number]) if firsts else {}
-            for key in by_block[number]:
+            keys_by_block[max(0, bisect_right(first_keys, key) - 1)].append(key)
+        # A block may split or vanish. Going backwards keeps the remaining indexes valid.
+        for index in sorted(keys_by_block, reverse=True):
+            entries = _unpacked(self._blocks[index]) if first_keys else {}
+            for key in keys_by_block[index]:
                 if text := changes[key]:
                     entries[key] = _Entry(text, int.from_bytes(hashlib.sha256(text).digest()[:12]))
                 else:
@@ -78,11 +87,11 @@ class PackedList:
             for run in _runs(entries):
                 blocks.append(_packed(run))
                 await asyncio.sleep(0)
-            self._blocks[number : number + 1] = blocks
+            self._blocks[index : index + 1] = blocks
 
 
 def _runs(entries: Mapping[Key, _Entry]) -> Iterator[dict[Key, _Entry]]:
-    """Splits entries into sorted runs of similar size."""
+    """Splits entries, in the order of their keys, into groups of similar size that each make one block."""
     total_bytes = sum(len(entry.text) for entry in entries.values())
     max_bytes = total_bytes / (total_bytes // _BLOCK_BYTES + 1)
     run, size_bytes = dict[Key, _Entry](), 0
@@ -97,6 +106,7 @@ def _runs(entries: Mapping[Key, _Entry]) -> Iterator[dict[Key, _Entry]]:
 
 
 def _packed(entries: Mapping[Key, _Entry]) -> _Block:
+    """Compresses entries, which must be in the order of their keys, into a block."""
     content = b",".join(entry.text for entry in entries.values())
     index = [(*key, len(entry.text), entry.digest) for key, entry in entries.items()]
     return _Block(
@@ -112,5 +122,5 @@ def _unpacked(block: _Block) -> dict[Key, _Entry]:
     content, position, entries = gzip.decompress(block.packed), 0, {}
     for major, minor, size_bytes, digest in json.loads(zlib.decompress(block.contents)):
         entries[major, minor] = _Entry(content[position : position + size_bytes], digest)
-        position += size_bytes + 1
+        position += size_bytes + 1  # A comma follows each entry.
     return entries
