@@ -22,8 +22,10 @@ _VARIABLES: Final = {
 
 
 class Store(StrEnum):
-    """SeaweedFS from its wheel, `minio` or a cloud's emulator from PATH, or the store that
-    `AQUIFER_STORAGE_*` names.
+    """The object store to use.
+
+    EMBEDDED is SeaweedFS from its wheel. EXISTING is the store that `AQUIFER_STORAGE_*` names. The
+    others are MinIO and the clouds' emulators, which must be on PATH.
     """
 
     EMBEDDED = "embedded"
@@ -53,10 +55,13 @@ class Backends:
 
 
 def select_backends(data_dir: Path, store: str | None, database: str | None) -> Backends:
-    """Resolve the command line's options; None means what the folder used before, or embedded.
+    """Returns the backends that the options `--store` and `--database` select for a data folder.
+
+    An option that is None means the backend that the folder used before, or else the embedded one.
 
     Raises:
-        InvalidConfigurationError: the folder's data is in another backend, or an existing backend has no address.
+        InvalidConfigurationError: the folder's data is in another backend, or an existing backend
+            has no address.
     """
     recorded = _recorded(data_dir)
     default = recorded or Backends()
@@ -83,6 +88,7 @@ def _names_cloud(option: str) -> bool:
 
 
 def _recorded(data_dir: Path) -> Backends | None:
+    """Returns the backends that the data folder is bound to, or None for a new folder."""
     file = data_dir / _FILE
     try:
         values = json.loads(file.read_bytes())

@@ -1,4 +1,8 @@
-"""Starts the suite as a background process, and finds and stops it again."""
+"""Starts the standalone cluster of a data folder as a background process, and finds, changes and stops it.
+
+That process, the *supervisor*, runs all others. Once they are ready it writes the *state* file,
+with its pid, addresses and options. The commands here return their exit code.
+"""
 
 import json
 import os
@@ -57,7 +61,7 @@ def up(data_dir: Path, backends: Backends, options: Options) -> int:
         (data_dir / STATE_FILE).unlink(missing_ok=True)
         log_file = data_dir / "standalone.log"
         command = [sys.executable, "-m", "aquifer_standalone", "--log-level", "info", "run"]
-        command += ["--data", str(data_dir), *_words(given)]
+        command += ["--data", str(data_dir), *_as_arguments(given)]
         command += ["--store", backends.store, "--database", backends.database]
         with log_file.open("ab") as log:
             process = subprocess.Popen(
@@ -138,7 +142,8 @@ def status(data_dir: Path) -> int:
     return 0
 
 
-def _words(options: dict[str, Any]) -> list[str]:
+def _as_arguments(options: dict[str, Any]) -> list[str]:
+    """Formats options as command-line arguments. A flag that is False becomes its opposite flag."""
     return [
         (name if value else _OPPOSITES[name]) if isinstance(value, bool) else f"{name}={value}"
         for name, value in options.items()
@@ -146,21 +151,24 @@ def _words(options: dict[str, Any]) -> list[str]:
 
 
 def _check_options(data_dir: Path, given: dict[str, Any], state: dict[str, Any]) -> None:
+    """Raises `PreconditionError` if the running cluster differs from an option that the user has given."""
     running = state["options"]
+    # On the command line, an empty `--otlp` stands for no endpoint.
     running["--otlp"] = running.get("--otlp") or ""
-    other = {name: value for name, value in given.items() if running.get(name) != value}
-    if not other:
+    differing = {name: value for name, value in given.items() if running.get(name) != value}
+    if not differing:
         return
-    wanted = " ".join(_words(other))
-    remedy = restart_advice(data_dir, *_words(other))
-    if other.keys() == {"--brokers"}:
+    wanted = " ".join(_as_arguments(differing))
+    remedy = restart_advice(data_dir, *_as_arguments(differing))
+    if differing.keys() == {"--brokers"}:
         remedy += ", or use `add-broker` and `stop-broker`"
-    elif other.keys() == {"--coordinators"}:
+    elif differing.keys() == {"--coordinators"}:
         remedy += ", or use `add-coordinator` for one more"
     raise PreconditionError(f"{data_dir} is already running, without {wanted}; {remedy}")
 
 
 def _request(data_dir: Path, **request: Any) -> Message:
+    """Sends a control request to the folder's running cluster, and returns the response."""
     if _running(data_dir) is None:
         raise PreconditionError(
             f"nothing is running on {data_dir}; run `{command_on(data_dir, 'up')}` first, or name "
@@ -172,6 +180,10 @@ def _request(data_dir: Path, **request: Any) -> Message:
 def _wait_until_ready(
     process: subprocess.Popen[bytes], data_dir: Path, log_file: Path
 ) -> dict[str, Any]:
+    """Waits until the cluster is ready, and returns its state.
+
+    If the process exits or takes too long, it is terminated, and the error has the end of its log.
+    """
     deadline = time.monotonic() + _START_S
     while (state := _running(data_dir)) is None:
         if process.poll() is not None or time.monotonic() > deadline:
@@ -183,6 +195,7 @@ def _wait_until_ready(
 
 
 def _running(data_dir: Path) -> dict[str, Any] | None:
+    """Returns the content of the folder's state file, or None unless its cluster is running and ready."""
     try:
         state: dict[str, Any] = json.loads((data_dir / STATE_FILE).read_text())
     except FileNotFoundError, json.JSONDecodeError:
@@ -192,12 +205,14 @@ def _running(data_dir: Path) -> dict[str, Any] | None:
 
 
 def _alive(pid: int) -> bool:
+    """Returns whether a process exists and is not a zombie."""
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
         return False
     except PermissionError:
         return True
+    # In this file, the state is the first field after the command name in parentheses.
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except FileNotFoundError:

@@ -51,6 +51,7 @@ def main() -> None:
 
 
 def _parser() -> argparse.ArgumentParser:
+    """Builds the parser. Each command sets `run`, which takes the parsed arguments and returns the exit code."""
     parser = Parser(prog="aquifer-standalone", description=__doc__)
     parser.add_argument(
         "--log-level", default="warning", choices=[level.value for level in LogLevel]
@@ -146,6 +147,7 @@ def _add_broker_commands(commands: argparse._SubParsersAction[Parser]) -> None:
 
 
 def _add_stack_options(parser: argparse.ArgumentParser) -> None:
+    """Adds the options that `run` and `up` share. One that is omitted defaults to what the folder used before."""
     parser.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
     parser.add_argument(
         "--brokers",

@@ -25,7 +25,11 @@ _RESPONSE_S: Final = 300.0
 async def serving_requests(
     data_dir: Path, handle: Callable[[Message], Awaitable[Message]]
 ) -> AsyncIterator[None]:
-    """Handles one request at a time; leaving cancels the one in progress. The caller holds the folder's lock."""
+    """Serves control requests with `handle`, one at a time, while the context is open.
+
+    Leaving the context cancels the request in progress. The caller must hold the data folder's
+    lock.
+    """
     turn = asyncio.Lock()
     connections = TaskOwner()
 
@@ -53,11 +57,11 @@ async def serving_requests(
 
 
 def send_request(data_dir: Path, request: Message) -> Message:
-    """Blocks until the cluster has answered.
+    """Sends a request to the folder's running cluster, and blocks until it can return the response.
 
     Raises:
-        PreconditionError: it refused, or takes no requests.
-        UnavailableError: it ended or did not answer.
+        PreconditionError: the cluster refused the request, or takes no requests.
+        UnavailableError: the cluster ended or did not answer.
     """
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(_RESPONSE_S)
@@ -83,7 +87,7 @@ def send_request(data_dir: Path, request: Message) -> Message:
 def _bound(data_dir: Path) -> socket.socket:
     """Binds the socket and restricts it to its owner.
 
-    Nobody can connect in between, because it is not listening yet.
+    Nobody can connect between those two steps, because the socket is not listening yet.
     """
     (data_dir / _SOCKET).unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX)

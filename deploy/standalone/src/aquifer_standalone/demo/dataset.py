@@ -61,6 +61,7 @@ def _size_bytes(lines: list[Line]) -> int:
 
 
 def _standard_library() -> Iterator[Line]:
+    """Yields the standard library's sources in excerpts, each as JSON with the file's path as its key."""
     root = Path(sysconfig.get_paths()["stdlib"])
     packages = (path for path in root.iterdir() if path.name != "site-packages")
     files = [*root.glob("*.py"), *(file for path in packages for file in path.rglob("*.py"))]
@@ -73,6 +74,7 @@ def _standard_library() -> Iterator[Line]:
 
 
 def _lines_of(file: Path) -> Iterator[Line]:
+    """Yields each line of a file as a record, with the key `folder/file:line number`."""
     name = bytes(Path(*file.parts[-2:]))
     try:
         data = decode_edited_text(file.read_bytes()).encode()

@@ -16,7 +16,7 @@ class PartitionDigest:
     _hash: hashlib._Hash = field(default_factory=hashlib.sha256)
 
     def add(self, offset: int, timestamp_ms: int, key: bytes | None, value: bytes | None) -> None:
-        """Adds a record; None and empty differ."""
+        """Adds a record. A key or value of None is hashed with the size -1, so that it differs from an empty one."""
         key_size = -1 if key is None else len(key)
         value_size = -1 if value is None else len(value)
         self._hash.update(

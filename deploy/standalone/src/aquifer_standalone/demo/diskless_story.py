@@ -1,5 +1,7 @@
-"""`aquifer-standalone demo-diskless`: the same records as a tiered, a leader-based and a
-coordinated topic, in three zones.
+"""`aquifer-standalone demo-diskless`: the same records as a tiered, a leader-based and a coordinated topic.
+
+The brokers run in three simulated zones. Each topic has a second, *probe* topic of the same kind,
+on which latency is measured.
 """
 
 import asyncio
@@ -43,7 +45,13 @@ _BULK: Final = {**_CLIENT, "batch.size": "1000000", "linger.ms": "100"}
 async def run_diskless_demo(
     source: Path | None, data_dir: Path | None, megabytes: int | None
 ) -> int:
-    """Runs the demo on fresh servers; arguments and result are those of `run_demo`."""
+    """Runs the demo on fresh servers. Returns 0 if every record was read back unchanged, otherwise 1.
+
+    Args:
+        source: a file with the lines to produce; None for the Python standard library's sources.
+        data_dir: where to keep the data afterwards; None for a temporary folder.
+        megabytes: minimum amount per topic, in MiB; None chooses by the size of the records.
+    """
     lines = await asyncio.to_thread(load_lines, source)
     min_bytes = default_bytes(lines) // 2 if megabytes is None else megabytes * MIB
     with data_folder(data_dir) as folder:
@@ -75,6 +83,11 @@ async def run_diskless_demo(
 
 
 async def _story(stack: ZonedStack, lines: list[Line], min_bytes: int) -> bool:
+    """Runs the demo's steps, and returns whether every read matched what was produced.
+
+    It measures each kind of topic, kills one broker and later all, has the diskless topics tiered,
+    and prints the costs.
+    """
     await asyncio.to_thread(_create_topics, stack.bootstrap)
     base_ms, ok, measured = time.time_ns() // 1_000_000, True, {}
     for topic in _TOPICS:
@@ -112,6 +125,10 @@ async def _story(stack: ZonedStack, lines: list[Line], min_bytes: int) -> bool:
 
 
 async def _survives_one_broker(stack: ZonedStack, measured: Mapping[str, Measurement]) -> bool:
+    """Kills a leader, and returns whether the tiered and leader-based topics can still be read back.
+
+    The killed broker is restarted afterwards.
+    """
     async with ManagerTierWatch.open(stack, _LEADER_BASED, _PARTITIONS) as tiers:
         survivors, ok = await kill_leader(stack, _LEADER_BASED, tiers), True
     for topic in ("tiered", _LEADER_BASED):
@@ -135,6 +152,7 @@ def _create_topics(bootstrap: str) -> None:
 
 
 async def _reads_back(bootstrap: str, topic: str, produced: Outcome, when: str) -> bool:
+    """Consumes a topic from the start, and returns whether it equals `produced`. `when` goes into the heading."""
     console.print(f"[bold]{topic}[/], read {when}:")
     ends = produced.end_offsets
     consumed = await asyncio.to_thread(
@@ -144,20 +162,21 @@ async def _reads_back(bootstrap: str, topic: str, produced: Outcome, when: str) 
 
 
 async def _drains(stack: ZonedStack, bootstrap: str, topic: str, produced: Outcome) -> bool:
-    """Rolls a diskless topic's segments now instead of after ten minutes, waits until its WAL files
-    are gone, and reads it.
+    """Has a diskless topic tiered, waits until its WAL files are gone, and returns whether it still reads back.
+
+    The topic's configs are changed so that its segments roll now instead of after ten minutes.
     """
     wal_keys = partial(stack.wal_keys, coordinated=topic == _COORDINATED)
-    files, started_s = len(await asyncio.to_thread(wal_keys)), time.monotonic()
+    file_count, started_s = len(await asyncio.to_thread(wal_keys)), time.monotonic()
     config = {"segment.ms": "1000", "local.retention.bytes": "1"}
     for name in (topic, _PROBE.format(topic)):
         await asyncio.to_thread(set_topic_config, bootstrap, name, config)
     with console.status("tiering segments and deleting WAL files"):
-        while left := await asyncio.to_thread(wal_keys):
+        while remaining := await asyncio.to_thread(wal_keys):
             if time.monotonic() - started_s > _DRAIN_S:
-                raise TimeoutError(f"{len(left)} WAL files remain after {_DRAIN_S:.0f} s")
+                raise TimeoutError(f"{len(remaining)} WAL files remain after {_DRAIN_S:.0f} s")
             await asyncio.sleep(2)
     console.print(
-        f"[bold]WAL drained[/]: segments tiered and {files} files deleted in {time.monotonic() - started_s:.1f} s"
+        f"[bold]WAL drained[/]: segments tiered and {file_count} files deleted in {time.monotonic() - started_s:.1f} s"
     )
     return await _reads_back(bootstrap, topic, produced, "without WAL files")

@@ -1,4 +1,7 @@
-"""The demos' broker failures."""
+"""Kills brokers for the demos, and waits for the failover.
+
+Node ids start at 1, while `Stack.address` takes an index from 0.
+"""
 
 import asyncio
 import time
@@ -63,6 +66,7 @@ async def kill_leader(stack: Stack, topic: str, tiers: TierWatch) -> str:
         console.print(
             f"  partition {number}: leader {after[number].leader}, ISR {after[number].isrs}"
         )
+    # The view of `tiers` may lag behind the brokers', so wait until it has the new leaders too.
     async for _ in tiers.until(
         lambda states: all(state.leader in survivors for state in states), timeout_s=_DEADLINE_S
     ):
@@ -97,6 +101,10 @@ async def replace_all_brokers(stack: Stack, topic: str) -> str:
 async def _wait_for_partitions(
     bootstrap: str, topic: str, description: str, condition: Callable[[PartitionMetadata], bool]
 ) -> dict[int, PartitionMetadata]:
+    """Polls a topic until every partition meets `condition`, and returns the partitions by number.
+
+    `description` names the condition in the `TimeoutError`.
+    """
     # Connection errors are expected here, so librdkafka's log is off.
     admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
     deadline = time.monotonic() + _DEADLINE_S

@@ -39,7 +39,10 @@ async def consume_with_java(
 
 
 def _records(printed: Path) -> Iterator[tuple[int, int, int, bytes, bytes]]:
-    """Lines like `CreateTime:1700000000000 Partition:0 Offset:7 key value`, with tabs between."""
+    """Yields the partition, offset, timestamp, key and value of each line that the console consumer printed.
+
+    A line looks like `CreateTime:1700000000000 Partition:0 Offset:7 key value`, with tabs between.
+    """
     with printed.open("rb") as lines:
         for line in lines:
             timestamp, partition, offset, key, value = line.removesuffix(b"\n").split(b"\t", 4)

@@ -1,5 +1,7 @@
-"""`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log through the plugin, it
-and a read replica serve it, and a link moves it.
+"""`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log through the plugin.
+
+The log is read back from Kafka, and then from a read replica, which serves only tiered records.
+Finally a link, which copies a topic with its offsets, moves it to one of Aquifer's own brokers.
 """
 
 import asyncio
@@ -96,7 +98,11 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
 async def _story(
     stack: Stack, cluster: KafkaCluster, lines: list[Line], wanted_bytes: int
 ) -> Outcome | None:
-    """Returns what was produced, or None if a client did not get it back."""
+    """Produces and tiers a topic, and reads it back with librdkafka, with Java and from a read replica.
+
+    Returns what was produced, or None if a client did not get it back or a segment failed its
+    check.
+    """
     base_ms = time.time_ns() // 1_000_000
     min_bytes, segment_bytes = plan_sizes(wanted_bytes, PARTITIONS)
     await asyncio.to_thread(
@@ -109,20 +115,22 @@ async def _story(
     topic_id = await asyncio.to_thread(_topic_id, cluster.bootstrap)
     async with KafkaTierWatch.open(stack, TOPIC, topic_id, ends) as tiers:
         await show_copying(tiers, produced)
-        cold_start = await show_local_retention(cluster.bootstrap, TOPIC, tiers)
-    consumed = await consume_all(cluster.bootstrap, TOPIC, produced, cold_start)
+        local_starts = await show_local_retention(cluster.bootstrap, TOPIC, tiers)
+    consumed = await consume_all(cluster.bootstrap, TOPIC, produced, local_starts)
     same = compare(produced, consumed)
     say_where_bytes_came_from(consumed)
     same &= await _consume_with_java(stack, cluster, produced, ends)
     if not (same and await _show_segments(stack)):
         return None
-    history = digests_below(repeated(lines, min_bytes), base_ms, cold_start)
-    same = await _read_from_replica(stack, Outcome(digests=history, seconds=produced.seconds))
+    tiered_digests = digests_below(repeated(lines, min_bytes), base_ms, local_starts)
+    same = await _read_from_replica(
+        stack, Outcome(digests=tiered_digests, seconds=produced.seconds)
+    )
     return produced if same else None
 
 
 async def _read_from_replica(stack: Stack, history: Outcome) -> bool:
-    """Stops Kafka, and reads the tiered records from a read replica."""
+    """Stops Kafka, and returns whether a read replica serves exactly the tiered records in `history`."""
     replica = ReadReplica(stack, ReplicaSettings())
     with console.status("stop Apache Kafka, and start a read replica"):
         await stack.supervisor.child(name_of(1)).stop()
@@ -134,19 +142,24 @@ async def _read_from_replica(stack: Stack, history: Outcome) -> bool:
 
 
 async def _move(stack: Stack, cluster: KafkaCluster, produced: Outcome) -> bool:
-    """Moves the topic to a stateless broker with a link, and reads it there without Kafka."""
+    """Moves the topic to a stateless broker with a link, and returns whether it reads back there without Kafka."""
     console.rule("[bold]Move to Aquifer's brokers, with the same offsets")
     kafka = stack.supervisor.child(name_of(1))
     with console.status("start Apache Kafka again, and a stateless broker"):
         await asyncio.gather(kafka.start(), stack.start_broker(1))
-    where = ("--metadata", stack.address("metadata"), "--storage", stack.address("storage"))
+    service_options = (
+        "--metadata",
+        stack.address("metadata"),
+        "--storage",
+        stack.address("storage"),
+    )
     for arguments in (
         ("create", "kafka", "--source", cluster.bootstrap, "--topics", TOPIC),
         ("promote", "kafka", "--clients-stopped", "--wait", f"{_PROMOTION_S:.0f}s"),
         ("status", "kafka"),
         ("delete", "kafka"),
     ):
-        if not await _aquifer("link", *arguments, *where):
+        if not await _aquifer("link", *arguments, *service_options):
             return False
     await kafka.stop()
     console.print("Apache Kafka is stopped; the topic is a coordinated one now, and takes writes")
@@ -156,6 +169,7 @@ async def _move(stack: Stack, cluster: KafkaCluster, produced: Outcome) -> bool:
 async def _consume_with_java(
     stack: Stack, cluster: KafkaCluster, produced: Outcome, ends: dict[int, int]
 ) -> bool:
+    """Reads the topic with Kafka's console consumer, and returns whether it equals `produced`."""
     tools = KafkaTools(cluster.settings.installation, cluster.bootstrap)
     scratch = stack.settings.data_dir / "console-consumer.out"
     with console.status("consume from offset 0 (Java console consumer)"):
@@ -167,9 +181,14 @@ async def _consume_with_java(
 
 async def _show_segments(stack: Stack) -> bool:
     """List and verify the remote segments with the `aquifer` command."""
-    where = ("--metadata", stack.address("metadata"), "--storage", stack.address("storage"))
-    listed = await _aquifer("segments", "list", TOPIC, "--partition", "0", *where)
-    verified = await _aquifer("segments", "verify", "--topic", TOPIC, *where, quiet=True)
+    service_options = (
+        "--metadata",
+        stack.address("metadata"),
+        "--storage",
+        stack.address("storage"),
+    )
+    listed = await _aquifer("segments", "list", TOPIC, "--partition", "0", *service_options)
+    verified = await _aquifer("segments", "verify", "--topic", TOPIC, *service_options, quiet=True)
     console.print(
         "every checksum of every segment: " + ("[green]right[/]" if verified else "[red]WRONG[/]")
     )
@@ -177,6 +196,7 @@ async def _show_segments(stack: Stack) -> bool:
 
 
 async def _aquifer(*arguments: str, quiet: bool = False) -> bool:
+    """Runs the `aquifer` command, and returns whether it succeeded. With `quiet`, only a failure is printed."""
     if not quiet:
         console.print(
             f"$ aquifer {shlex.join(arguments)}", style="bold", markup=False, soft_wrap=True

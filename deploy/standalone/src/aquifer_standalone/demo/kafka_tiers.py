@@ -53,6 +53,10 @@ class KafkaTierWatch(TierWatch):
         return [await self._read_one(number, stored) for number in sorted(self._ends)]
 
     async def _read_one(self, partition: int, stored: dict[int, tuple[int, int]]) -> PartitionTiers:
+        """Returns a partition's offsets and sizes, from segment metadata and the broker's directory.
+
+        `stored` has the bytes and the number of objects in the bucket, by partition.
+        """
         tip = TopicIdPartition(self._topic_id, self._topic, partition)
         finished = [
             segment
@@ -83,7 +87,8 @@ def _base_offsets(folder: Path) -> list[int]:
 def _bytes_to_copy(folder: Path, highest_remote: int) -> int:
     """Bytes of rolled segments that are not remote yet."""
     total = 0
-    for base in _base_offsets(folder)[:-1]:
+    rolled_base_offsets = _base_offsets(folder)[:-1]  # The last segment is the active one.
+    for base in rolled_base_offsets:
         if base > highest_remote:
             try:
                 total += (folder / f"{base:020}.log").stat().st_size

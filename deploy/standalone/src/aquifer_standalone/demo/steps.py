@@ -1,4 +1,8 @@
-"""The steps that the demos share, with their output."""
+"""The steps that the demos share, with their output.
+
+An `Outcome` has the digest of each partition's records as a client produced or consumed them, and
+the time taken.
+"""
 
 import asyncio
 import os
@@ -110,7 +114,9 @@ async def produce_lines(
             repeated(lines, min_bytes),
             partitions=partitions,
             base_ms=base_ms,
-            progress=lambda moved: bar.update(task, completed=moved, total=max(moved, min_bytes)),
+            progress=lambda sent_bytes: bar.update(
+                task, completed=sent_bytes, total=max(sent_bytes, min_bytes)
+            ),
         )
     console.print(figures("produced", outcome))
     return outcome
@@ -119,7 +125,11 @@ async def produce_lines(
 async def consume_all(
     bootstrap: str, topic: str, produced: Outcome, cold_below: dict[int, int], group: str = "demo"
 ) -> Outcome:
-    """Consumes everything from offset 0 and prints the rate."""
+    """Consumes everything in `produced` from offset 0, prints the rate, and returns what was consumed.
+
+    `cold_below` has each partition's first local offset. The records below it are counted as read
+    from the object store.
+    """
     with _bar() as bar:
         task = bar.add_task("consume from offset 0 (consumer group)", total=produced.size_bytes)
         outcome = await asyncio.to_thread(
@@ -129,7 +139,7 @@ async def consume_all(
             f"{group}-{os.getpid()}",
             produced.end_offsets,
             cold_below=cold_below,
-            progress=lambda moved: bar.update(task, completed=moved),
+            progress=lambda read_bytes: bar.update(task, completed=read_bytes),
         )
     console.print(figures("consumed", outcome))
     return outcome
@@ -145,7 +155,7 @@ def figures(verb: str, outcome: Outcome, client: str = "Python") -> str:
 
 
 async def show_copying(tiers: TierWatch, produced: Outcome) -> None:
-    """Waits until every rolled segment is remote."""
+    """Shows a progress bar until every rolled segment is remote, and then prints the size of each tier."""
     ends = produced.end_offsets
     with _bar() as bar:
         task = bar.add_task("copy to the object store")

@@ -71,6 +71,7 @@ async def run_demo(
 async def _story(
     stack: Stack, tiers: TierWatch, collector: TraceCollector, lines: list[Line], wanted_bytes: int
 ) -> int:
+    """Produces and tiers a topic, kills a leader, and reads everything back. Returns the exit code."""
     base_ms = time.time_ns() // 1_000_000
     min_bytes, segment_bytes = steps.plan_sizes(wanted_bytes, PARTITIONS)
     await asyncio.to_thread(
@@ -87,11 +88,11 @@ async def _story(
     await steps.show_copying(tiers, produced)
     await steps.show_local_retention(stack.bootstrap, TOPIC, tiers)
     bootstrap = await kill_leader(stack, TOPIC, tiers)
-    cold_start = {state.partition: state.local_log_start_offset for state in await tiers.read()}
-    consumed = await steps.consume_all(bootstrap, TOPIC, produced, cold_start)
+    local_starts = {state.partition: state.local_log_start_offset for state in await tiers.read()}
+    consumed = await steps.consume_all(bootstrap, TOPIC, produced, local_starts)
     same = steps.compare(produced, consumed)
     steps.say_where_bytes_came_from(consumed)
-    lookup_ok = await asyncio.to_thread(_lookup, bootstrap, base_ms, cold_start)
+    lookup_ok = await asyncio.to_thread(_lookup, bootstrap, base_ms, local_starts)
     steps.console.print(trace_tree(await cold_fetch_trace(collector)))
     ok = same and lookup_ok
     steps.console.rule("[bold green]everything came back as it was" if ok else "[bold red]FAILED")
@@ -99,19 +100,24 @@ async def _story(
 
 
 def _lookup(bootstrap: str, base_ms: int, cold_start: dict[int, int]) -> bool:
-    number, start = max(cold_start.items(), key=lambda item: item[1])
-    middle = start // 2
+    """Looks up a timestamp among the records that are only remote, and returns whether the offset is right.
+
+    `cold_start` has each partition's first local offset. The lookup aims at the middle of the
+    longest remote part. Neighbouring records share a timestamp, so it must find the first of them.
+    """
+    partition, local_start = max(cold_start.items(), key=lambda item: item[1])
+    middle = local_start // 2
     at_ms = timestamp_ms(base_ms, middle)
     expected = next(n for n in range(middle + 1) if timestamp_ms(base_ms, n) == at_ms)
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "demo-lookup"})
     try:
-        asked = [TopicPartition(TOPIC, number, at_ms)]
+        asked = [TopicPartition(TOPIC, partition, at_ms)]
         answer = consumer.offsets_for_times(asked, timeout=steps.CLIENT_S)[0]
     finally:
         consumer.close()
     right = answer.offset == expected
     steps.console.print(
-        f"offset of timestamp {at_ms} in the cold part of partition {number}: {answer.offset:,}"
+        f"offset of timestamp {at_ms} in the cold part of partition {partition}: {answer.offset:,}"
         + (" [green]right" if right else f" [red]WRONG, expected {expected:,}")
     )
     return right

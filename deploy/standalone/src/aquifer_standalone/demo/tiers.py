@@ -51,7 +51,7 @@ class TierWatch(ABC):
     async def until(
         self, done: Callable[[list[PartitionTiers]], bool], *, timeout_s: float
     ) -> AsyncIterator[list[PartitionTiers]]:
-        """Poll until all partitions are known and `done` accepts them.
+        """Yields the partitions' state at each poll, until all partitions are known and `done` accepts them.
 
         Raises:
             TimeoutError: `done` did not accept them in time.
@@ -69,9 +69,10 @@ class TierWatch(ABC):
             await asyncio.sleep(_POLL_S)
 
     def stored(self) -> dict[int, tuple[int, int]]:
-        """Partition -> (bytes, objects) in the bucket."""
+        """Returns the bytes and the number of objects in the bucket, by partition number."""
         totals: dict[int, tuple[int, int]] = {}
         for key, size_bytes in self._stack.object_sizes(f"{self._topic}-").items():
+            # The second part of an object's key is its partition.
             partition = int(key.split("/")[1])
             size, count = totals.get(partition, (0, 0))
             totals[partition] = (size + size_bytes, count + 1)
@@ -105,6 +106,10 @@ class ManagerTierWatch(TierWatch):
     def _tiers(
         self, state: pb.PartitionState, stored: dict[int, tuple[int, int]]
     ) -> PartitionTiers:
+        """Combines the manager's state of a partition with its sizes on the leader's disk and in the bucket.
+
+        `stored` has the bytes and the number of objects in the bucket, by partition.
+        """
         partition = state.topic_id_partition.partition
         size, objects = stored.get(partition, (0, 0))
         folder = self._stack.log_dir(state.leader_broker_id) / f"{self._topic}-{partition}"
@@ -123,7 +128,7 @@ class ManagerTierWatch(TierWatch):
 
 
 def _first_local_offset(folder: Path, reported: int) -> int:
-    """Read from the files, because the manager's view may be seconds old."""
+    """Returns the local log start. It consults the files too, because the manager's value may be seconds old."""
     return max(reported, min((int(file.stem) for file in folder.glob("*.log")), default=0))
 
 

@@ -54,6 +54,7 @@ def trace_tree(trace: Trace) -> Tree:
 
 
 def _label(span: Span) -> str:
+    """Returns a span's line in the tree: its service, name, duration, main attributes and SQL statement."""
     shown = " ".join(
         f"{key.rpartition('.')[2]}={span.attributes[key]}"
         for key in _SHOWN_ATTRIBUTES
