@@ -1,4 +1,8 @@
-"""`PositionStore` on PostgreSQL.
+"""Stores database positions in PostgreSQL, by which processes notice that commits were lost.
+
+A position is a *writer* and a *number*, which is a rising time in microseconds. A writer is one run
+of the service; two reserved writers record rebuilds and losses. A database that lacks a position
+that a process has seen is *outdated*, and stops serving until it is rebuilt.
 
 `service_position` has one row for each run of the service that changed something. Its parent
 `database_position` has those of the reserved writers. Stored by 0.4.0: the rows of all runs in the
@@ -162,11 +166,18 @@ class SqlPositionStore:
         return self._database.was_replaced_since(mark)
 
     async def history(self, writers: Collection[str]) -> History:
+        """Returns the newest position, the last number of each of `writers`, and whether the database is outdated.
+
+        If PostgreSQL has a synchronous standby, it returns only once the standby has those
+        positions too.
+        """
+
         async def work(connection: AsyncConnection) -> tuple[History, str, bool]:
             connections = self.connections
             rows = await _HISTORY.rows(connection, {"writers": [*writers, REBUILD_WRITER]})
             if not rows:
                 raise change_log.not_initialized()
+            # Every row repeats the cluster's columns, and the first has the newest position.
             common = rows[0]
             cluster, newest = cluster_digest(common.cluster_id), common.position
             numbers = {row.position.writer: row.position.number for row in rows if row.position}
@@ -186,8 +197,8 @@ class SqlPositionStore:
 
         history, server_run, has_standby = await self._database.read(work)
         if has_standby and server_run != self._server_run:
-            # A restart reveals commits that were still waiting for the standby. Once a new commit
-            # reaches the standby, so have they.
+            # PostgreSQL may have restarted, which makes visible the commits that were still waiting
+            # for the standby. Once a new commit has reached the standby, those commits have too.
             await self._database.execute(REWRITE_A_ROW)
         self._server_run = server_run
         return history
@@ -196,7 +207,11 @@ class SqlPositionStore:
         return await advance(self._database, _ADVANCE, {}, writer, after)
 
     async def mark_outdated(self, lost: DatabasePosition) -> None:
-        """Fails on a PostgreSQL standby, so that one which merely lags is not marked."""
+        """Marks the database as outdated, unless it has the position `lost` by now.
+
+        The mark is a write, so it fails on a PostgreSQL standby, and a standby that merely lags is
+        not marked.
+        """
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
@@ -206,17 +221,27 @@ class SqlPositionStore:
         await self._database.write(work)
 
     async def complete_segment_rebuild(self, restored: Sequence[RestoredTopic]) -> None:
+        """Records the `restored` topics of Apache Kafka, once all stored segments have been added again.
+
+        For a database that serves only Apache Kafka, that is the whole rebuild, so the database
+        stops being outdated. A database with broker nodes or their topics stays as it is.
+        """
+
         async def work(connection: AsyncConnection) -> None:
             await change_log.begin(connection)
             for each in restored:
                 ids = {"id": to_uuid(each.topic_id), "source": to_uuid(each.source_topic_id)}
                 await connection.execute(_ADD_RESTORED, each._asdict() | ids)
-            if await connection.scalar(select(exists(broker.select()) | exists(topic.select()))):
+            has_broker_nodes = await connection.scalar(
+                select(exists(broker.select()) | exists(topic.select()))
+            )
+            if has_broker_nodes:
                 return
             state = await load_state(connection)
             state.outdated = False
             await save_state(connection, state)
-            # They may be those of a backup. Read replicas wait until the leaders have reported again.
+            # The brokers' reports may stem from a backup. Read replicas wait until the leaders have
+            # reported again.
             await connection.execute(update(kafka_broker).values(revision=None))
             await connection.execute(kafka_partition.delete())
             await record_rebuild(connection)
@@ -225,11 +250,11 @@ class SqlPositionStore:
 
 
 def with_position(change: str) -> DriverStatement:
-    """Returns a statement for `advance` that commits a change together with its position, or
-    neither.
+    """Builds a statement for `advance` that commits a change together with its position, or neither.
 
-    `change` defines `changed`, which has one row or none. It must wait for no lock, and must do
-    nothing unless `may_change` has a row.
+    `change` is SQL that defines common table expressions. One of them, `changed`, must have one row
+    if the change was made, and none otherwise. The SQL must wait for no lock, and must do nothing
+    unless the expression `may_change`, which this function supplies, has a row.
     """
     position = _ADD.format(f"greatest({_NOW}, newest + 1), version FROM may_change, changed")
     return DriverStatement(
@@ -247,7 +272,11 @@ async def advance(
     writer: str,
     after: DatabasePosition | None,
 ) -> DatabasePosition | None:
-    """Runs a statement that adds a position, as `PositionStore.advance` does."""
+    """Runs a statement that adds a position for `writer`, and returns that position.
+
+    Returns None if the statement added none, as when the database is outdated or lacks the position
+    `after`.
+    """
     values = {**values, "writer": writer, **_seen(after)}
     if not (
         rows := await database.write_once(lambda connection: statement.rows(connection, values))
@@ -258,7 +287,11 @@ async def advance(
 
 
 async def mark_outdated(changes: ClusterTransaction, state: RecoveryState) -> None:
-    """Stops the cluster until a rebuild. Access and expiration are suspended too, for replicas that ignore the mark."""
+    """Marks the database as outdated, which stops the cluster until a rebuild.
+
+    It also suspends access and pauses every topic's expiration, for replicas of the service that
+    ignore the mark.
+    """
     if state.outdated:
         return
     state.outdated = True
@@ -278,8 +311,10 @@ async def record_rebuild(connection: AsyncConnection) -> None:
 
 
 async def unconfirmed_epochs(connection: AsyncConnection) -> frozenset[tuple[int, int]]:
-    """Returns the WAL epochs up to the last rebuild while a coordinated topic awaits confirmation,
-    as a repeated rebuild may need them.
+    """Returns the WAL epochs that a repeated rebuild may need, as ranges of first and last epoch.
+
+    While a coordinated topic awaits the confirmation of the last rebuild, they are all epochs up to
+    that rebuild. Otherwise there are none.
     """
     return frozenset((0, last) for last in await connection.scalars(_UNCONFIRMED_EPOCH))
 

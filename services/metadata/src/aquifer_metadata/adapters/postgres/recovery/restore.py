@@ -1,4 +1,9 @@
-"""First transaction of a recovery: restores the manifest and raises every counter."""
+"""The first transaction of a recovery, which restores the cluster manifest and raises every counter.
+
+Three manifests appear here. `stored` is from the bucket, and may be missing. `current` is read from
+the database, which may be empty or a backup. `newest` is whichever of the two is newer, and is the
+one that is restored.
+"""
 
 import uuid
 from collections import defaultdict
@@ -92,10 +97,20 @@ ON CONFLICT (topic_id, partition) DO UPDATE SET
 async def restore(
     connection: AsyncConnection, stored: ClusterManifest | None, options: RestoreOptions
 ) -> RestoreResult:
-    """Restores from the stored manifest or the database, whichever is newer. See `RecoveryStore.restore`."""
+    """Restores the cluster from the stored manifest or the database, whichever is newer.
+
+    The database then waits for the brokers' reports and, if requested, for the rebuilt journal. The
+    result says what was restored, and has the new cluster version. Nothing is written, and the
+    version is 0, in a dry run, or if there is no manifest, topic, broker or journal to recover
+    from.
+
+    Raises:
+        PreconditionError: The database has another cluster's topics, brokers are running, or there
+            is a journal that the caller cannot rebuild.
+    """
     await change_log.begin(connection)
     state, current = await load_state(connection), await read_manifest(connection)
-    newest = _source(stored, current, state, options)
+    newest = _newer_manifest(stored, current, state, options)
     # Brokers may have created topics before the store was compared with an empty database.
     is_refused = await connection.scalar(select(tables.cluster.c.admission)) == "refused"
     if newest.cluster_id != current.cluster_id and current.topics and not is_refused:
@@ -108,19 +123,24 @@ async def restore(
     sealed = apply_hand_overs(newest, options.hand_overs)
     gaps = _gaps(stored, current)
     decisions = [*current.decisions, *(stored.decisions if stored else ())]
-    unknown = stored is None and not current.topics
+    has_no_metadata = stored is None and not current.topics
     kept = {topic.topic_id for topic in newest.topics}
     dropped = [topic for topic in current.topics if topic.topic_id not in kept]
     excluded = [*newest.excluded_topic_ids, *(topic.topic_id for topic in dropped)]
-    copiers = [broker_id for broker_id in options.segment_brokers if broker_id < stateless.FIRST_ID]
+    # Ids from `FIRST_ID` on are those of stateless brokers, which have no logs to report.
+    copying_brokers = [
+        broker_id for broker_id in options.segment_brokers if broker_id < stateless.FIRST_ID
+    ]
     # Nothing else remembers a broker without replicas that an unfinished recovery awaits.
-    awaited = [
+    awaited_brokers = [
         broker_id for broker_id in state.awaited_brokers if 0 <= broker_id < stateless.FIRST_ID
     ]
-    known_brokers = [*newest.brokers, *awaited] or (stored.brokers if stored else copiers)
+    known_brokers = [*newest.brokers, *awaited_brokers] or (
+        stored.brokers if stored else copying_brokers
+    )
     result = RestoreResult(
-        cluster_id=options.default_cluster_id if unknown else newest.cluster_id,
-        source="logs" if unknown else "database" if newest is current else "manifest",
+        cluster_id=options.default_cluster_id if has_no_metadata else newest.cluster_id,
+        source="logs" if has_no_metadata else "database" if newest is current else "manifest",
         brokers=sorted(set(options.brokers or known_brokers)),
         topics=[topic.name for topic in newest.topics],
         topic_ids=[str(from_uuid(topic.topic_id)) for topic in newest.topics],
@@ -136,13 +156,15 @@ async def restore(
         trashed_topics={str(from_uuid(kept.topic_id)): kept.name for kept in newest.trash},
         trashed_logs=known_logs(newest, stored, gaps, decisions, epochs, in_trash=True),
     )
-    if options.dry_run or (unknown and not (result.brokers or options.restores_journal)):
+    if options.dry_run or (has_no_metadata and not (result.brokers or options.restores_journal)):
         return result
     await _check_may_restore(connection, result, options)
-    # Hidden topics are saved in any case, because all partitions are replaced.
-    changed = POSITION_TABLES if epochs else ["deleted_topics"]
-    await _copy_tables(connection, newest, changed if newest is current else COPIED_TABLES)
+    # If the database is the source, only the tables that need changes are written. They always
+    # include `deleted_topics`, which saves the hidden topics before all partitions are replaced.
+    changed_tables = POSITION_TABLES if epochs else ["deleted_topics"]
+    await _copy_tables(connection, newest, changed_tables if newest is current else COPIED_TABLES)
     if newest is current and stored is not None and await has_unmarked_offsets(connection):
+        # The database has offsets of a transaction whose commit markers may be lost.
         await _copy_tables(connection, stored, ["group_offsets"])
     await hold_trash(connection, newest)
     await resume_deletions(connection, newest)
@@ -153,12 +175,14 @@ async def restore(
     await _restore_bounds(connection, newest)
     await _restore_cluster_row(connection, current, newest)
     await connection.execute(delete(tables.offset_gap))
-    for topic_id, of_topic in gaps.items():
-        await record_gaps(connection, topic_id, of_topic)
+    for topic_id, topic_gaps in gaps.items():
+        await record_gaps(connection, topic_id, topic_gaps)
     # The lost changes may have included commits and joins, so every offset's retention starts anew.
-    started = tables.group_offset.c.retained_from_ms
+    retention_start = tables.group_offset.c.retained_from_ms
     await connection.execute(
-        update(tables.group_offset).where(started.is_not(None)).values({started: None})
+        update(tables.group_offset)
+        .where(retention_start.is_not(None))
+        .values({retention_start: None})
     )
     await _suspend_access(connection, current, newest)
     known_version = max(
@@ -173,7 +197,8 @@ async def restore(
             "version": known_version + 2 * RESTORE_VERSION_GAP,
         },
     )
-    # A storage service that can write adds `awaited_manifest` again, but that of a rehearsal must not be waited for.
+    # A storage service that can write manifests adds the row of `awaited_manifest` again. In a
+    # rehearsal the storage service cannot, and must not be waited for.
     for table in (
         tables.broker,
         tables.cluster_change,
@@ -186,14 +211,15 @@ async def restore(
     await connection.execute(delete(tables.pending_group_offset))
     for table in (tables.wal_pin, tables.wal_file):  # rebuilt by the next scan of the store
         await connection.execute(delete(table))
-    journal = [AWAITED_JOURNAL] if options.restores_journal else []
+    awaited_journal = [AWAITED_JOURNAL] if options.restores_journal else []
     await save_state(
         connection,
         RecoveryState(
             manifest_sequence=max(state.manifest_sequence, options.stored_sequence) + 1,
-            awaited_brokers=[*journal, *result.brokers],
-            cluster_id_unknown=unknown and not options.restores_journal,
-            # These are never forgotten. An erased topic has rows that exclude it until nothing of it is left.
+            awaited_brokers=[*awaited_journal, *result.brokers],
+            cluster_id_unknown=has_no_metadata and not options.restores_journal,
+            # The ids in this list are never forgotten, so erased topics are left out. Their own rows
+            # exclude them until nothing of them is left.
             excluded_topic_ids=[topic_id for topic_id in excluded if topic_id not in erased],
             unproven_topic_ids=unproven,
             storage_claims=not options.caller_claims,
@@ -231,12 +257,13 @@ async def replace_topics(connection: AsyncConnection, topics: Sequence[TopicInfo
     )
 
 
-def _source(
+def _newer_manifest(
     stored: ClusterManifest | None,
     current: ClusterManifest,
     state: RecoveryState,
     options: RestoreOptions,
 ) -> ClusterManifest:
+    """Returns `stored` if it is of another cluster or newer than the database's last export, else `current`."""
     if stored is not None and (
         stored.cluster_id != current.cluster_id or options.sequence > state.manifest_sequence
     ):
@@ -245,9 +272,10 @@ def _source(
 
 
 def _gaps(stored: ClusterManifest | None, current: ClusterManifest) -> dict[uuid.UUID, list[Gap]]:
-    """Returns the gaps to restore.
+    """Returns the gaps to restore, by topic id: all those of `stored`, and the accepted ones of `current`.
 
-    Unaccepted ones from an earlier attempt are left out, because their objects may be back.
+    The unaccepted gaps that an earlier attempt has found are left out, because their objects may be
+    back.
     """
     gaps = defaultdict(list)
     stored_gaps = stored.gaps if stored else ()
@@ -259,6 +287,7 @@ def _gaps(stored: ClusterManifest | None, current: ClusterManifest) -> dict[uuid
 async def _check_may_restore(
     connection: AsyncConnection, result: RestoreResult, options: RestoreOptions
 ) -> None:
+    """Raises `PreconditionError` if brokers are running, or the caller cannot rebuild a needed journal."""
     has_journal = result.known_logs or result.trashed_logs
     if has_journal and not (options.restores_journal and options.restores_shards):
         raise PreconditionError(
@@ -278,6 +307,7 @@ async def _check_may_restore(
 async def _copy_tables(
     connection: AsyncConnection, manifest: ClusterManifest, names: Iterable[str]
 ) -> None:
+    """Replaces the contents of the tables behind the manifest's fields `names` with the manifest's rows."""
     for name, rows in manifest.model_dump(include=set(names)).items():
         await connection.execute(delete(COPIED_TABLES[name]))
         if rows:
@@ -287,15 +317,16 @@ async def _copy_tables(
 async def _restore_cluster_row(
     connection: AsyncConnection, current: ClusterManifest, newest: ClusterManifest
 ) -> None:
+    """Restores the cluster's default configs, and the time up to which deleted topics are forgotten."""
     defaults = [
         asdict(ClusterDefault(key=key, value=value))
         for key, value in sorted(newest.defaults.items())
     ]
-    # Stored by 0.4.0: a manifest without this time.
-    own_ms = current.forgotten_ms if current.cluster_id == newest.cluster_id else 0
+    # Stored by 0.4.0: a manifest without this time. The database's time therefore counts too.
+    database_forgotten_ms = current.forgotten_ms if current.cluster_id == newest.cluster_id else 0
     await connection.execute(
         update(tables.cluster).values(
-            defaults=defaults, forgotten_ms=max(own_ms, newest.forgotten_ms)
+            defaults=defaults, forgotten_ms=max(database_forgotten_ms, newest.forgotten_ms)
         )
     )
 
@@ -303,9 +334,11 @@ async def _restore_cluster_row(
 async def _suspend_access(
     connection: AsyncConnection, current: ClusterManifest, newest: ClusterManifest
 ) -> None:
-    """Deletes the credentials of a backup whose users have since been deleted, or have got another password.
+    """Deletes the SCRAM credentials that `newest` shows to be revoked, and suspends access.
 
-    The rest awaits a confirmation, because a replica of the bucket may lack the manifest with the last revocations.
+    A database backup may have the credentials of users who were since deleted or given another
+    password. The remaining access stays suspended until the operator confirms it, because a replica
+    of the bucket may lack the manifest with the last revocations.
     """
     if newest.credentials is not None:
         valid = {(each.name, each.mechanism, each.salt) for each in newest.credentials}
@@ -320,6 +353,7 @@ async def _suspend_access(
 
 
 async def _restore_bounds(connection: AsyncConnection, manifest: ClusterManifest) -> None:
+    """Replaces the partitions' known log bounds and their kept starts with those of the manifest."""
     names = {topic.topic_id: topic.name for topic in manifest.topics}
     names |= {kept.topic_id: kept.name for kept in manifest.trash}
     starts = [dict(start, topic=names.get(start.topic_id)) for start in manifest.kept_starts]
@@ -343,6 +377,10 @@ async def _restore_topics(
     manifest: ClusterManifest,
     sealed: Mapping[TopicIdPartition, SealedLog],
 ) -> None:
+    """Replaces all topics with the manifest's, without leaders and with their expiration paused.
+
+    Also restores the log starts of the tiered partitions, and of the `sealed` logs of conversions.
+    """
     topics = [
         TopicInfo(
             topic_id=from_uuid(topic.topic_id),
@@ -356,8 +394,9 @@ async def _restore_topics(
         for topic in manifest.topics
     ]
     await replace_topics(connection, topics)
-    # Without a recorded start, a leader takes its first remote segment for it, and the loss of an
-    # earlier one goes unnoticed. With the metadata topic, the database has never known the starts.
+    # A missing log start becomes 0. Otherwise a leader would take its first remote segment for the
+    # start, and the loss of an earlier segment would go unnoticed. If the cluster has a metadata
+    # topic, the database has never known the starts, so they stay unknown.
     unrecorded_start = None if any(STATE_CONFIG in topic.configs for topic in topics) else 0
     tiered = [
         {

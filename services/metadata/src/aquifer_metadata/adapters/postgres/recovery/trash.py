@@ -1,7 +1,8 @@
 """Carries the deleted topics in the trash through a recovery.
 
-Any of them may have been restored since the manifest was written. It then returns to the trash, so
-the trash must keep all its records.
+Any of these topics may have been restored from the trash after the cluster manifest was written.
+The recovery puts such a topic back in the trash, so the trash must keep all its records, including
+the newer ones.
 """
 
 import uuid
@@ -46,16 +47,19 @@ WHERE topic_id = ANY (CAST(:topic_ids AS uuid[]))
 
 
 async def hold_trash(connection: AsyncConnection, manifest: ClusterManifest) -> None:
-    """Pauses the expiration of the topics in the trash, because their retention may have been changed since.
+    """Pauses the expiration of the topics in the trash, and clears the deletion marks of the tiered ones.
 
-    The marks that a backup has on their partitions are removed, or it would refuse the segments that were copied since.
+    A topic's retention may have been changed since the manifest was written. A database backup that
+    kept the marks would refuse the segments that were copied since.
     """
     if not (trash := manifest.trash):
         return
     paused = {EXPIRATION_PAUSED: "true"}
-    rows = [{"id": kept.topic_id, "configs": kept.configs | paused} for kept in trash]
+    rows = [{"id": trashed.topic_id, "configs": trashed.configs | paused} for trashed in trash]
     await connection.execute(_REVISE, rows)
-    tiered = [kept.topic_id for kept in trash if is_true(kept.configs, REMOTE_STORAGE_ENABLE)]
+    tiered = [
+        trashed.topic_id for trashed in trash if is_true(trashed.configs, REMOTE_STORAGE_ENABLE)
+    ]
     await connection.execute(_UNMARK, {"topic_ids": tiered})
 
 
@@ -70,27 +74,31 @@ async def revise_trash(
     remote: Sequence[RemotePartition],
     journal: Sequence[JournalLog],
 ) -> list[TopicEvidence]:
-    """Updates the topics in the trash from what the recovery has found, and returns the evidence of
-    those that have any.
+    """Updates the configs and partitions of the topics in the trash from what the recovery has found.
 
-    Each stays for another day, or its grace period if that is shorter, so that the operator can
-    restore it again.
+    Returns the evidence (logs on disks, remote segments and journal logs) of each such topic that
+    has any. Every topic stays in the trash for at least another day, or for its grace period if
+    that is shorter, so that the operator can restore it again.
     """
     await connection.execute(_EXTEND)
     query = select(_KEPT.topic_id, _KEPT.configs, _KEPT.partitions, _KEPT.deleted_ms)
     rows = (await connection.execute(query.where(~_IS_LIVE))).all()
     evidence = gather_evidence((), reports, remote, journal) if rows else {}
-    trashed = []
+    trashed_evidence = []
     for row in rows:
         if (found := evidence.get(from_uuid(row.topic_id))) is None:
             continue
         found.local |= found.strays
-        trashed.append(found)
+        trashed_evidence.append(found)
         if found.remote:
             # Otherwise deleted records that a disk still has would look like a gap before the first segment.
             await deleted_topics.restore_starts(connection, row.topic_id)
-        kept = TrashedTopic(row.configs, row.partitions, row.deleted_ms)
-        if (newer := revised(kept, found)) != kept:
-            values = {"id": row.topic_id, "configs": newer.configs, "partitions": newer.partitions}
+        saved = TrashedTopic(row.configs, row.partitions, row.deleted_ms)
+        if (updated := revised(saved, found)) != saved:
+            values = {
+                "id": row.topic_id,
+                "configs": updated.configs,
+                "partitions": updated.partitions,
+            }
             await connection.execute(_REVISE, values)
-    return trashed
+    return trashed_evidence

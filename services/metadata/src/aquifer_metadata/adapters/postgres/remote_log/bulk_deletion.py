@@ -1,5 +1,8 @@
 """Records steps in the deletion of many segments and partitions, with a fixed number of statements.
 
+A *step* is the start or the finish of the deletion of some segments of one partition, `tip`. A
+*move* takes a partition's own deletion to its next state.
+
 `STEP` and `MOVE_PARTITION` are fast paths that follow the rules of `fast_writes`: partitions share
 a statement, and anything but the simple case is left unchanged for a transaction to decide.
 """
@@ -167,10 +170,15 @@ _REPORTED_EPOCH: Final = text(
 def step_values(
     tip: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
 ) -> dict[str, Any] | None:
-    """The values of `STEP`, without those of `origin_values`; None if it needs a transaction."""
+    """Returns the parameters of `STEP` for one partition, or None if the step needs a transaction.
+
+    The caller adds the writer, trace id and time from `origin_values`.
+    """
     if not ids or step.kafka_leader_epoch is not None or lifecycle.is_roll_back(step.reason):
         return None
     is_start = step.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+    # A deletion starts from a finished copy, and finishes from a started deletion. A leader may also
+    # start a deletion again, as another attempt.
     from_states = [_FINISHED] if is_start else []
     if not is_start or step.leader_epoch is not None:
         from_states.append(_DELETING)
@@ -188,20 +196,23 @@ def step_values(
 
 
 def move_values(metadata: RemotePartitionDeleteMetadata) -> dict[str, Any] | None:
-    """The values of `MOVE_PARTITION`, without those of `origin_values`; None if it needs a transaction."""
+    """Returns the parameters of `MOVE_PARTITION`, or None for marking a partition, which needs a transaction.
+
+    The caller adds the writer, trace id and time from `origin_values`.
+    """
     states, tip = RemotePartitionDeleteState, metadata.topic_id_partition
-    before = {
+    previous_state = {
         states.DELETE_PARTITION_STARTED: states.DELETE_PARTITION_MARKED,
         states.DELETE_PARTITION_FINISHED: states.DELETE_PARTITION_STARTED,
     }
-    if metadata.state not in before:
+    if metadata.state not in previous_state:
         return None
     return {
         "topic": tip.topic,
         "topic_id": tip.topic_id.raw.hex(),
         "partition": tip.partition,
         "state": int(metadata.state),
-        "from_state": int(before[metadata.state]),
+        "from_state": int(previous_state[metadata.state]),
         "broker_id": metadata.broker_id,
         "event_timestamp_ms": metadata.event_timestamp_ms,
     }
@@ -214,16 +225,17 @@ async def record_step(
     step: DeletionStep,
     origin: Mapping[str, Any],
 ) -> bool:
-    """Leaves the rows that an update of each segment would.
+    """Records a deletion step for the segments `ids`, with the same result as updating each in turn.
 
-    Returns False, and changes no segment, if one would be refused.
+    Returns False, and changes no segment, if the update of any one would be refused. `origin` has
+    the details of the request that the history records.
     """
     partition = await take_partition(connection, tip, step.leader_epoch)
     if step.kafka_leader_epoch is not None:
-        # Brokers report only tiered partitions, so a later leader has tiering enabled again, and
-        # relies on the segments.
-        reported = await connection.scalar(_REPORTED_EPOCH, partition_key(tip).values)
-        lifecycle.check_leader_epoch(tip, step.kafka_leader_epoch, reported)
+        # Brokers report only tiered partitions. So if a later leader has reported this one, tiering
+        # is enabled again, and that leader relies on the segments.
+        reported_epoch = await connection.scalar(_REPORTED_EPOCH, partition_key(tip).values)
+        lifecycle.check_leader_epoch(tip, step.kafka_leader_epoch, reported_epoch)
     if partition.delete_state == RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:
         return False
     wanted = [uuid.UUID(bytes=segment_id.raw) for segment_id in dict.fromkeys(ids)]
@@ -236,22 +248,22 @@ async def record_step(
     is_start = step.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
     if is_start and len(found) < len(wanted):
         return False
-    due = [found[key] for key in wanted if key in found and _is_due(found[key], step)]
+    to_change = [found[key] for key in wanted if key in found and _is_due(found[key], step)]
     try:
-        for segment in due:
+        for segment in to_change:
             update = step.update_of(segment)
             lifecycle.check_update(update, segment.state)
             if partition.delete_state is None:
                 lifecycle.refuse_late_deletion(update, segment.state)
     except InvalidStateTransitionError, PreconditionError:
         return False
-    if due:
-        await apply_deletion_step(connection, due, step, origin, partition.version)
+    if to_change:
+        await apply_deletion_step(connection, to_change, step, origin, partition.version)
     return True
 
 
 def _is_due(segment: RemoteLogSegmentMetadata, step: DeletionStep) -> bool:
-    """Whether a step changes a segment. A leader records each of its attempts."""
+    """Returns whether a step changes a segment: its state differs, or a leader makes a new attempt."""
     is_new_attempt = (
         step.leader_epoch is not None and segment.event_timestamp_ms != step.event_timestamp_ms
     )

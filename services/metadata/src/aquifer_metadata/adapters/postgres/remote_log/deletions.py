@@ -1,4 +1,8 @@
-"""Starts and lists remote partition deletions."""
+"""Marks remote partitions for deletion, and lists the deletions that are due.
+
+A partition's deletion is first *marked*, which can still be undone, then *started*, and then
+*finished*.
+"""
 
 import uuid
 from collections.abc import AsyncIterator, Collection
@@ -99,17 +103,17 @@ class RemoteLogDeletions:
 
         The partitions of a deleted topic are omitted while it can be restored.
         """
-        after = FIRST_PAGE | {"page_size": self._page_size}
+        parameters = FIRST_PAGE | {"page_size": self._page_size}
         if self._undelete_grace_ms:
-            after["marked_until_ms"] = self._clock.now_ms() - self._undelete_grace_ms
+            parameters["marked_until_ms"] = self._clock.now_ms() - self._undelete_grace_ms
         while True:
-            page = await self._database.fetch(UNFINISHED, after)
+            page = await self._database.fetch(UNFINISHED, parameters)
             for row in page:
                 yield _deletion(row)
             if len(page) < self._page_size:
                 return
             last = page[-1]
-            after |= {"after_topic_id": last.topic_id, "after_partition": last.partition}
+            parameters |= {"after_topic_id": last.topic_id, "after_partition": last.partition}
 
 
 async def mark_topic(
@@ -151,10 +155,10 @@ async def mark_topic(
 async def date_finished_deletions(
     connection: AsyncConnection, topic_ids: Collection[uuid.UUID], *, now_ms: int
 ) -> None:
-    """Gives the time of their topic's deletion to partitions that were deleted earlier, when it
-    left tiering.
+    """Raises the time of these topics' finished partition deletions to `now_ms`, when the topics are deleted.
 
-    A topic is forgotten by that time, and a rebuild adopts any log that was written later. Call it
+    Such partitions were deleted earlier, when their topic left tiering. The recorded time decides
+    when a topic is forgotten, and a rebuild adopts any log that was written after it. Call this
     after `mark_topic`, which locks the rows.
     """
     if topic_ids:

@@ -183,7 +183,11 @@ class _PendingWrite:
 
 
 class FastPath:
-    """Runs a statement like `WRITE` for concurrent callers, of which no two may write to the same partition."""
+    """Batches the writes of concurrent callers into one run of a statement, such as `WRITE`.
+
+    The statement takes numbered writes, and returns the numbers of those that it applied. No two
+    concurrent callers may write to the same partition.
+    """
 
     def __init__(self, database: Database, statement: DriverStatement = WRITE) -> None:
         self._statement = statement
@@ -202,7 +206,8 @@ class FastPath:
         if await self._batcher.answer(write):
             return True
         if write.may_have_applied:
-            # The transaction could reject a write that has succeeded, and the caller could not tell.
+            # After False, the caller would retry in a transaction, which could reject a write that
+            # has in fact succeeded.
             raise RemoteStorageUnavailableError(
                 "the write shared a statement with a cancelled request, and may have been applied",
                 reason=ErrorReason.DATABASE_UNAVAILABLE,
@@ -210,6 +215,7 @@ class FastPath:
         return False
 
     async def _run(self, writes: Sequence[_PendingWrite]) -> list[bool]:
+        """Runs the statement once for a batch of writes, and returns whether each was applied."""
         values = statement_values([write.values for write in writes])
 
         async def work(connection: AsyncConnection) -> set[int]:
@@ -242,7 +248,7 @@ def origin_values(leader_epoch: int | None, trace_id: str, now_ms: int) -> dict[
 
 
 def add_values(metadata: RemoteLogSegmentMetadata) -> dict[str, Any]:
-    """Values that add a segment, without those of `origin_values`."""
+    """Returns the parameters of `WRITE` that add a segment. The caller adds those of `origin_values`."""
     ranges = metadata.epoch_ranges()
     return {
         **_ids(metadata.segment_id),
@@ -272,7 +278,7 @@ def is_plain_finish(update: RemoteLogSegmentMetadataUpdate) -> bool:
 
 
 def finish_values(update: RemoteLogSegmentMetadataUpdate) -> dict[str, Any]:
-    """Values that finish a segment, without those of `origin_values`."""
+    """Returns the parameters of `WRITE` that finish a segment. The caller adds those of `origin_values`."""
     return {
         **_ids(update.segment_id),
         "state": _FINISHED,
