@@ -6,24 +6,25 @@ from aquifer_rpc.tls.files import TlsFiles, TlsMaterial
 
 
 def server_credentials(files: TlsFiles) -> grpc.ServerCredentials:
-    """Server credentials that use the latest files at each handshake; mutual TLS if a CA is given.
+    """Returns server credentials that use the latest files at each handshake.
 
-    gRPC calls back serially from its own threads. Existing connections are unaffected.
+    Clients must present a certificate if the files include a CA. gRPC calls `fetch` serially from
+    its own threads. Existing connections are unaffected by a change.
     """
-    given = files.material
+    in_use = files.material
 
     def fetch() -> grpc.ServerCertificateConfiguration | None:
-        nonlocal given
+        nonlocal in_use
         newest = files.material
-        if newest is given:
+        if newest is in_use:
             return None
-        given = newest
+        in_use = newest
         return _configuration(newest)
 
     return grpc.dynamic_ssl_server_credentials(
-        _configuration(given),
+        _configuration(in_use),
         fetch,  # type: ignore[arg-type]  # the stubs do not know that None means "nothing new"
-        require_client_authentication=given.authorities is not None,
+        require_client_authentication=in_use.authorities is not None,
     )
 
 

@@ -1,6 +1,9 @@
 """Serves journal entries to the brokers that follow coordinated logs.
 
-Brokers pull them, so a slow one costs no memory.
+Brokers pull the entries, so a slow broker costs no memory. An *update* has a log's bounds and the
+entries from a broker's offset on. Entries from the log's `tail_offset` on are in memory. Earlier
+ones are read from *chunks*, which checkpoints store in the database. Entries below the log's
+`released_offset` are tiered or deleted, and may be gone.
 """
 
 import asyncio
@@ -29,6 +32,8 @@ _RESPONSE_BYTES: Final = 1 << 20
 _LOGS_PER_READ: Final = 256
 _SESSION_S: Final = 60.0
 _PAUSE_S: Final = 2.0
+# As the offset that an update reaches, this marks the update as incomplete.
+_NO_OFFSET: Final = -1
 # Every round may concern every broker, and a response costs as much as several batches. So with
 # many brokers, each gets several rounds at once.
 _UNPACED_SESSIONS: Final = 8
@@ -50,12 +55,14 @@ class _Session:
 
 
 class Feed:
-    """Tracks one session per following broker.
+    """Tracks one session for each broker that follows logs of this shard.
 
-    A session advances only when its broker reports positions, so a lost response loses nothing.
+    A session holds the broker's offset in each log, and the logs in which the broker is `behind`.
+    It advances only when its broker reports positions, so a lost response loses nothing. After a
+    failed read of a log's chunks, further reads for that log are *paused* for `_PAUSE_S`.
 
     Attributes:
-        incomplete: Followed logs that lack entries in the database.
+        incomplete: The followed logs that lack entries in the database.
     """
 
     def __init__(
@@ -82,7 +89,10 @@ class Feed:
         forgotten: Iterable[LogKey],
         opens: bool,
     ) -> None:
-        """Records a session's positions, and ends the wait of its previous request. Unknown logs are ignored.
+        """Records a broker's positions in its session, and ends the wait of its previous request.
+
+        `opens` allows the session to be created. `forgotten` are the logs that the broker has
+        stopped following. Positions in unknown logs are ignored.
 
         Raises:
             ConcurrentUpdateError: The session is unknown.
@@ -94,7 +104,7 @@ class Feed:
                     COORDINATOR_SESSIONS.refusal(len(self._sessions) + 1).message,
                     retry_after_ms=1_000,
                 )
-            self._sessions[session_id] = _Session(0)
+            self._sessions[session_id] = _Session(0)  # Its `used_s` is set below.
         session = self._session(session_id)
         session.used_s = self._clock.monotonic_s()
         session.changed.set()
@@ -111,14 +121,19 @@ class Feed:
                 behind[key] = None
 
     async def updates(self, session_id: int, max_wait_s: float) -> bytes:
-        """Returns the encoded updates that a session lacks, waiting up to `max_wait_s` for one."""
+        """Returns the encoded updates that a session lacks, waiting up to `max_wait_s` for one.
+
+        The response is first delayed until the session's `due_s`, which spaces out the responses
+        when many brokers follow.
+        """
         session = self._session(session_id)
         session.changed.clear()
-        if (early_s := min(session.due_s - self._clock.monotonic_s(), max_wait_s)) > 0:
-            await asyncio.sleep(early_s)
-            max_wait_s -= early_s
+        if (delay_s := min(session.due_s - self._clock.monotonic_s(), max_wait_s)) > 0:
+            await asyncio.sleep(delay_s)
+            max_wait_s -= delay_s
         if (updates := await self._collect(session)) or max_wait_s <= 0:
             return updates
+        # A session that is behind but got nothing has paused logs, so it tries again after the pause.
         with suppress(TimeoutError):
             async with asyncio.timeout(min(max_wait_s, _PAUSE_S) if session.behind else max_wait_s):
                 await session.changed.wait()
@@ -132,7 +147,7 @@ class Feed:
                 session.changed.set()
 
     def end_sessions(self, idle_s: float = _SESSION_S) -> None:
-        """Ends the sessions that have been idle for `idle_s`."""
+        """Ends the sessions that have been idle for `idle_s`, and drops the state that nobody needs."""
         now_s = self._clock.monotonic_s()
         for session_id, session in tuple(self._sessions.items()):
             if session.used_s <= now_s - idle_s:
@@ -145,38 +160,49 @@ class Feed:
         }
 
     async def _collect(self, session: _Session) -> bytes:
+        """Returns the encoded updates for the logs in which a session is behind, up to a size limit.
+
+        A broker whose offset has been released gets an update without entries. A failed read of
+        chunks only pauses the logs concerned.
+        """
         updates = []
-        in_chunks: dict[CoordinatedLog, int] = {}
-        room, now_s = _RESPONSE_BYTES, self._clock.monotonic_s()
+        chunk_reads: dict[CoordinatedLog, int] = {}
+        room_bytes, now_s = _RESPONSE_BYTES, self._clock.monotonic_s()
         for key in session.behind:
             log, offset = self._logs[key], session.offsets[key]
             if offset >= log.tail_offset:
                 update = log.update_from(offset)
             elif offset < log.published.bounds.released_offset:
-                update = log.update_with(b"", -1)
+                update = log.update_with(b"", _NO_OFFSET)
             else:
                 if (
-                    len(in_chunks) < _LOGS_PER_READ
+                    len(chunk_reads) < _LOGS_PER_READ
                     and self._paused_until_s.get(key, now_s) <= now_s
                 ):
-                    in_chunks[log] = offset
+                    chunk_reads[log] = offset
                 continue
             updates.append(update)
-            if (room := room - len(update)) <= 0:
+            if (room_bytes := room_bytes - len(update)) <= 0:
                 break
-        # A broker that is catching up is not held back.
+        # The next response is delayed only if this one has served every log from memory, so that
+        # a broker that is catching up is not held back.
         if updates and len(updates) == len(session.behind):
             spacing_s = (len(self._sessions) - _UNPACED_SESSIONS) * _SPACING_PER_SESSION_S
             session.due_s = now_s + min(spacing_s, _MAX_SPACING_S)
-        if in_chunks:
+        if chunk_reads:
             try:
-                updates += await self._from_chunks(in_chunks)
+                updates += await self._from_chunks(chunk_reads)
             except AquiferError as error:
-                logger.warning("chunks_not_read", logs=len(in_chunks), error=error.message)
-                self._pause(log.key for log in in_chunks)
+                logger.warning("chunks_not_read", logs=len(chunk_reads), error=error.message)
+                self._pause(log.key for log in chunk_reads)
         return b"".join(updates)
 
     async def _from_chunks(self, offsets: Mapping[CoordinatedLog, int]) -> list[bytes]:
+        """Returns updates for logs from their chunks in the database, starting at the given offsets.
+
+        A log whose needed chunk is missing is paused, and marked as `incomplete` if it still
+        exists.
+        """
         chunks = await self._store.chunks({log.key: offset for log, offset in offsets.items()})
         by_log = {key: list(group) for key, group in groupby(chunks, lambda chunk: chunk.key)}
         updates, lacking = [], []
@@ -185,7 +211,7 @@ class Feed:
             if entries:
                 self.incomplete.discard(log.key)
             if entries or offset < log.published.bounds.released_offset:
-                updates.append(log.update_with(entries, reached if entries else -1))
+                updates.append(log.update_with(entries, reached if entries else _NO_OFFSET))
             else:
                 lacking.append(log.key)
             # The read may have stopped at its size limit. The remaining logs come first in the next read.
@@ -193,7 +219,8 @@ class Feed:
                 break
         if lacking:
             self._pause(lacking)
-            # The log of a deleted topic is gone with its chunks.
+            # A deleted topic's log is gone with its chunks, so only a log that is still stored
+            # counts as damaged.
             for stored in await self._store.brief_logs(self._shard, set(lacking) - self.incomplete):
                 logger.error("journal_entries_missing", log=log_name(stored.key))
                 self.incomplete.add(stored.key)
@@ -208,6 +235,7 @@ class Feed:
         return session
 
     def _forget(self, session: _Session, keys: Iterable[LogKey]) -> None:
+        """Makes a session stop following these logs."""
         for key in keys:
             session.behind.pop(key, None)
             if session.offsets.pop(key, None) is not None:
@@ -217,7 +245,10 @@ class Feed:
 
 
 def _entries_from(chunks: Sequence[Chunk], offset: int) -> tuple[bytes, int]:
-    """Returns the entries from the one that holds `offset` up to the first missing chunk, and the offset after them."""
+    """Returns a log's entries from the one that holds `offset`, and the offset after them.
+
+    The result ends where a chunk is missing.
+    """
     parts = []
     for chunk in chunks:
         if chunk.start_offset > offset:
@@ -227,7 +258,8 @@ def _entries_from(chunks: Sequence[Chunk], offset: int) -> tuple[bytes, int]:
             if chunk.start_offset == offset
             else b"".join(_skip_to(chunk.entries, offset))
         )
-        # A rebuild has left a gap here. Pad it, because a broker ignores entries that begin beyond its log end.
+        # If the entries begin after `offset`, a rebuild has left a gap. It must be padded, because
+        # a broker ignores entries that begin beyond its log end.
         if entries and (first := batch_of(next(split_entries(entries)))).base_offset > offset:
             parts.append(Marker.padding(offset, first.partition_leader_epoch).encode())
         parts.append(entries)

@@ -32,7 +32,11 @@ class RoundTracing(Protocol):
 
 @dataclass(slots=True)
 class _HiddenRound:
-    """A round that the database has. It is revealed after the earlier ones, once the mirror has `awaited_sequence`."""
+    """A round that the database has, but that is not revealed yet.
+
+    It is revealed after the earlier rounds, once the mirror has the round `awaited_sequence`. With
+    0, it does not wait for the mirror itself.
+    """
 
     closed: ClosedRound
     awaited_sequence: int = 0
@@ -45,7 +49,8 @@ class _RoundWrite:
     """A pending write of one round to the database, which every request in that round awaits.
 
     Attributes:
-        last_hidden: The newest round that was not revealed when the write ended.
+        closed: The round, or None while it is still open.
+        last_hidden: The newest round that was not yet revealed when the write ended.
     """
 
     closed: ClosedRound | None = None
@@ -64,9 +69,10 @@ class ShardJournal:
     commit. A written round is *mirrored* to the bucket, and only then *checkpointed*, after which a
     new owner need not replay it.
 
-    A round is *revealed* when its requests get their results and brokers get its entries. If the
-    database is known to survive the loss of its machine, that happens once it has the round.
-    Otherwise the mirror must have the round too, and later rounds are written meanwhile.
+    A written round is *hidden* until it is *revealed*, which is when its requests get their results
+    and brokers get its entries. If the database is *protected*, meaning known to survive the loss
+    of its machine, that happens once it has the round. Otherwise the mirror must have the round
+    too, and later rounds are written meanwhile.
 
     Nothing is revealed earlier, so no client sees an offset that the next owner would assign again.
     The cost is that every result waits for a commit, and with an unprotected database also for an
@@ -76,7 +82,7 @@ class ShardJournal:
     failed.
 
     Attributes:
-        unsaved_bytes: Size of the closed rounds that no checkpoint covers.
+        unsaved_bytes: The size of the closed rounds that no checkpoint covers.
         written: The last round that the database has confirmed.
     """
 
@@ -132,7 +138,12 @@ class ShardJournal:
         self.unsaved_bytes += len(written.data)
 
     async def secure_inherited(self) -> None:
-        """Returns once no rebuild would undo the inherited rounds, which the earlier owner may not have revealed."""
+        """Waits until no rebuild would undo the rounds inherited from the earlier owner.
+
+        That owner may not have revealed them. They are mirrored first, unless the database is
+        protected and `always_awaits_mirror` is off.
+        """
+        # An append without a round only checks the head, and returns whether it is protected.
         if not self.mirror.has(self.written.sequence) and (
             self._always_awaits_mirror
             or not await self._store.append(self._lease, self.written, None)
@@ -148,18 +159,24 @@ class ShardJournal:
         self._next_write()
 
     async def flush(self) -> None:
-        """Returns once every decision so far is revealed, and the database has confirmed the lease since the call.
+        """Waits until every decision so far is revealed.
+
+        By then, the database has also confirmed the lease at least once since this call.
 
         Raises:
-            NotLeaderError: The shard was given up; the outcome is unknown.
+            NotLeaderError: The shard was given up, so the outcome is unknown.
         """
         if hidden := (await self._stored()).last_hidden:
             await hidden.done.wait()
             if not hidden.is_revealed:
-                raise self._deposed()
+                raise self._not_owner_error()
 
     async def confirm(self) -> None:
-        """As `flush`, but it does not wait for the mirror, so the last decisions may not be revealed yet."""
+        """Waits until the database has every decision so far, and has confirmed the lease.
+
+        Unlike `flush`, it does not wait for the mirror, so the last decisions may not be revealed
+        yet.
+        """
         await self._stored()
 
     def close(self) -> None:
@@ -171,20 +188,28 @@ class ShardJournal:
             hidden.done.set()
 
     async def write(self) -> None:
-        """Writes the rounds that are due. After an unknown outcome the same round is repeated."""
+        """Writes the queued rounds to the database in order, and reveals those that need no mirror.
+
+        A write stays queued if it fails, so after an unknown outcome the next call repeats the same
+        round. An empty round adds nothing, but still has the database confirm the lease and the
+        head.
+        """
         while self._writes and not self.is_closed:
             write = self._writes[0]
-            previous, added, _ = closed = self._close(write)
+            previous_head, new_round, _ = closed = self._close_round(write)
             with self._tracing.writing(write.traced_requests):
-                is_protected = await self._store.append(self._lease, previous, added)
-                if added is not None:
-                    self.written = added.head
-                    self.mirror.add(added)
+                is_protected = await self._store.append(self._lease, previous_head, new_round)
+                if new_round is not None:
+                    self.written = new_round.head
+                    self.mirror.add(new_round)
                     self._hidden.append(hidden := _HiddenRound(closed))
-                    if self._always_awaits_mirror or self._awaits_next_mirror or not is_protected:
+                    must_await_mirror = (
+                        self._always_awaits_mirror or self._awaits_next_mirror or not is_protected
+                    )
+                    if must_await_mirror:
                         self._awaits_next_mirror = False
-                        hidden.awaited_sequence = added.head.sequence
-                        self.mirror.hurry(added.head.sequence)
+                        hidden.awaited_sequence = new_round.head.sequence
+                        self.mirror.hurry(new_round.head.sequence)
             self._reveal()
             self._writes.popleft()
             write.is_written = not self.is_closed
@@ -192,20 +217,21 @@ class ShardJournal:
             write.done.set()
 
     async def checkpoint(self) -> None:
-        """Stores the changed logs.
+        """Stores the logs that have changed as a checkpoint, or resumes a checkpoint that failed.
 
-        Their rounds are mirrored first, because the checkpoint's floor allows WAL files to be
-        deleted.
+        The rounds that it covers are mirrored first, because the checkpoint's floor allows WAL
+        files to be deleted.
         """
         async with self._checkpointing:
             sequencer = self._sequencer
             if not sequencer.is_saving:
                 if not self.has_changes:
                     return
+                # A log cannot be saved while replayed entries still wait for its producer state.
                 await self._load_producers(sequencer.unapplied())
                 await in_steps(sequencer.expire_producers())
                 if sequencer.open_bytes:
-                    self._close(self._next_write())
+                    self._close_round(self._next_write())
                 sequencer.begin_checkpoint()
                 self._saving_bytes = self.unsaved_bytes
             await in_steps(sequencer.save_logs())
@@ -216,6 +242,11 @@ class ShardJournal:
             sequencer.checkpoint_stored()
 
     async def _stored(self) -> _RoundWrite:
+        """Waits until the open round is written, and returns its write.
+
+        Raises:
+            NotLeaderError: The journal was closed first.
+        """
         if not self.is_closed:
             write = self._next_write()
             if (request := self._tracing.current_request()) is not None:
@@ -223,9 +254,9 @@ class ShardJournal:
             await write.done.wait()
             if write.is_written:
                 return write
-        raise self._deposed()
+        raise self._not_owner_error()
 
-    def _deposed(self) -> NotLeaderError:
+    def _not_owner_error(self) -> NotLeaderError:
         return NotLeaderError(f"this coordinator no longer owns shard {self._lease.shard}")
 
     def _reveal(self) -> None:
@@ -240,15 +271,16 @@ class ShardJournal:
             revealed.done.set()
 
     def _next_write(self) -> _RoundWrite:
+        """Returns the write of the open round, and queues one if needed. Closes the round if it is full."""
         if not self._writes or self._writes[-1].closed is not None:
             self._writes.append(_RoundWrite())
             self._on_work()
         write = self._writes[-1]
         if self._sequencer.open_bytes > _ROUND_BYTES:
-            self._close(write)
+            self._close_round(write)
         return write
 
-    def _close(self, write: _RoundWrite) -> ClosedRound:
+    def _close_round(self, write: _RoundWrite) -> ClosedRound:
         if write.closed is None:
             self.unsaved_bytes += self._sequencer.open_bytes
             write.closed = self._sequencer.close_round()

@@ -28,21 +28,33 @@ class LoadMeter:
         self._samples: dict[int, deque[_Sample]] = {}
 
     def sample(self, totals: Mapping[int, int]) -> None:
-        """Takes the number of batches that each served shard has had in its term. Call it about every second."""
-        now_s, used_s = self._now_s(), self._cpu_s()
+        """Divides the CPU time since the last sample among the shards, by their new batches.
+
+        `totals` has the number of batches that each served shard has had in its term. Call this
+        about every second.
+        """
+        now_s, cpu_total_s = self._now_s(), self._cpu_s()
         if now_s - self._sampled_s < _SAMPLE_S:
             return
-        added = {shard: max(0, totals[shard] - self._totals.get(shard, 0)) for shard in totals}
-        cost_s = (used_s - self._used_s) / (sum(added.values()) or 1)
+        new_batches = {
+            shard: max(0, totals[shard] - self._totals.get(shard, 0)) for shard in totals
+        }
+        cpu_per_batch_s = (cpu_total_s - self._used_s) / (sum(new_batches.values()) or 1)
         self._samples = {shard: self._samples.get(shard, deque()) for shard in totals}
         for shard, samples in self._samples.items():
-            samples.append(_Sample(self._sampled_s, cost_s * added[shard], added[shard]))
+            samples.append(
+                _Sample(self._sampled_s, cpu_per_batch_s * new_batches[shard], new_batches[shard])
+            )
             while samples and samples[0].begun_s < now_s - _WINDOW_S:
                 samples.popleft()
-        self._sampled_s, self._used_s, self._totals = now_s, used_s, totals
+        self._sampled_s, self._used_s, self._totals = now_s, cpu_total_s, totals
 
     def load(self, shard: int) -> float:
-        """The share of a core. It rises over a shard's first minute, so a takeover alone does not make it busy."""
+        """Returns the share of a core that the shard has used in the last minute.
+
+        The value rises over a shard's first minute, so a takeover alone does not make the shard
+        count as busy.
+        """
         return sum(sample.cpu_s for sample in self._samples.get(shard, ())) / _WINDOW_S
 
     def batches_per_s(self, shard: int) -> float:

@@ -1,5 +1,8 @@
-"""Loads a shard's logs and their producers from the checkpoint, in steps and independently of the
-requests that need them.
+"""Loads a shard's logs and their producers from the checkpoint in the database.
+
+A log's *producers* are its producer state (epochs, sequences and open transactions), which is
+stored as a snapshot. Loading runs in steps in background tasks, independently of the requests that
+need it.
 """
 
 import asyncio
@@ -24,7 +27,7 @@ _RETRY_S: Final = 0.2
 
 
 class _Wait:
-    """What one caller waits for."""
+    """One caller's wait for some keys. `left` is the number of keys that are still to be read."""
 
     __slots__ = ("done", "error", "left")
 
@@ -35,8 +38,10 @@ class _Wait:
 
 
 class _Queue:
-    """Reads keys a page at a time, the last wanted first, so that a small request does not wait for
-    an earlier large one.
+    """Reads the data for queued log keys in the background, one page of keys at a time.
+
+    The queue is read from its end, so the key that was wanted last comes first, and a small request
+    does not wait for an earlier large one.
     """
 
     def __init__(
@@ -57,7 +62,11 @@ class _Queue:
         return key in self._waits
 
     def want(self, keys: Iterable[LogKey], *, is_urgent: bool = True) -> None:
-        """Queues keys; the last one is read first. Keys that are not urgent go behind all others."""
+        """Queues keys, and starts the reading task if needed.
+
+        Urgent keys go ahead of all others, even if they were queued before, and the last of them is
+        read first. Other keys go behind all others.
+        """
         queued = self._queued
         for key in keys:
             if key not in self._waits:
@@ -70,9 +79,10 @@ class _Queue:
             self._tasks.start(self._run(), self._abandon)
 
     async def read(self, keys: Collection[LogKey], *, is_urgent: bool = True) -> None:
-        """Returns once distinct keys are read, or raises the error of a page.
+        """Queues the keys, which must be distinct, and waits until all are read.
 
-        Cancelling it does not stop the reading.
+        If a page with one of them fails, its error is raised. Cancelling the wait does not stop the
+        reading.
         """
         if not keys:
             return
@@ -85,6 +95,7 @@ class _Queue:
             raise wait.error
 
     async def _run(self) -> None:
+        """Reads pages until the queue is empty. A failed page fails its waiters, and is not retried."""
         while self._queued:
             page = self._next_page()
             try:
@@ -98,6 +109,7 @@ class _Queue:
         self._is_running = False
 
     def _next_page(self) -> list[LogKey]:
+        """Takes keys from the end of the queue, up to the limits of a page, but at least one."""
         page: list[LogKey] = []
         room = _BYTES_PER_READ
         while self._queued and len(page) < _LOGS_PER_READ:
@@ -108,6 +120,7 @@ class _Queue:
         return page
 
     def _finish(self, keys: Iterable[LogKey], error: Exception | None) -> None:
+        """Counts keys as done, and wakes each waiter that has all its keys or gets an error."""
         for key in keys:
             for wait in self._waits.pop(key):
                 wait.left, wait.error = wait.left - 1, wait.error or error
@@ -166,7 +179,10 @@ class LogLoader:
         await self._tasks.close()
 
     def _lacking(self, logs: Iterable[CoordinatedLog]) -> list[LogKey]:
-        """Returns the keys of those without producers, with the smallest last."""
+        """Returns the keys of the undamaged logs that lack their producers.
+
+        The smallest snapshot comes last, so that the queue reads it first.
+        """
         sizes = {log.key: log.stored_bytes for log in logs if not log.has_producers}
         return sorted(sizes.keys() - self.damaged, key=lambda key: (sizes[key], key), reverse=True)
 
@@ -174,10 +190,11 @@ class LogLoader:
         self._sequencer.load(await self._store.brief_logs(self._shard, keys))
 
     async def _read_producers(self, keys: Sequence[LogKey]) -> None:
+        """Reads the logs' producer snapshots and loads them. A log with a corrupt one becomes `damaged`."""
         snapshots = {log.key: log.producers for log in await self._store.logs(self._shard, keys)}
         for key in keys:
             try:
-                # The log of a deleted topic is gone.
+                # A deleted topic's log is no longer stored, so it gets an empty snapshot.
                 await in_steps(self._logs[key].load_producers(snapshots.pop(key, b"")))
             except CorruptIndexError as error:
                 logger.error("producers_corrupt", log=log_name(key), error=error.message)

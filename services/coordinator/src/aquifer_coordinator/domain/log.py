@@ -1,4 +1,9 @@
-"""One partition in the coordinator's memory."""
+"""One partition in the coordinator's memory.
+
+An *entry* is the journal's record of one batch or transaction marker. A checkpoint *saves* a log:
+it stores the new entries in *chunks*, and the log's *producers* (its producer state) either as a
+whole snapshot or as the changes since the last checkpoint.
+"""
 
 from array import array
 from bisect import bisect_right
@@ -56,17 +61,17 @@ class SnapshotBudget:
 class CoordinatedLog:
     """A partition's end offset, producer state and recent entries.
 
-    It is ahead of the journal, so brokers see only `published`.
+    This state is ahead of the journal, so brokers see only `published`.
 
     Attributes:
-        tail_offset: Entries from this offset on are in memory, earlier ones in chunks.
-        producers: Empty, and not to be used, unless `has_producers`.
-        has_producers: Whether they are loaded. A large snapshot is loaded only when a producer
-            writes to the log.
+        tail_offset: Entries from this offset on are in memory, and earlier ones are in chunks.
+        producers: The producer state. It is empty, and not to be used, unless `has_producers`.
+        has_producers: Whether the producers are loaded. A large snapshot is loaded only when a
+            producer writes to the log.
         stored_bytes: The size of the stored producers, including their outdated entries.
-        is_due_whole: The next checkpoint should replace the stored producers.
-        patient_until_ms: Until then a batch may wait for its predecessor, which has waited for the
-            producers too.
+        is_due_whole: Whether the next checkpoint should store a whole snapshot of the producers.
+        patient_until_ms: Until this time, a batch may keep waiting for its predecessor, because
+            that predecessor was deferred while the producers were loading.
     """
 
     __slots__ = (
@@ -92,9 +97,11 @@ class CoordinatedLog:
     )
 
     def __init__(self, stored: StoredLog, version: int) -> None:
-        """`stored` may have a stub for its producers.
+        """Creates the log from its state at the last checkpoint.
 
-        Corrupt ones count as not loaded, so that `load_producers` reports them.
+        In place of a large producer snapshot, `stored` may have a stub that only states its size.
+        The producers are then not loaded. A corrupt snapshot also counts as not loaded, so that
+        `load_producers` reports it later.
         """
         self.key, self.bounds, self.end_offset, snapshot = stored
         omitted_bytes = stub_size(snapshot)
@@ -112,10 +119,13 @@ class CoordinatedLog:
         self.last_wal_epoch = 0
         self._first_wal_epoch = 0
         self._entries: list[bytes] = []
+        # The offset after each entry.
         self._ends = array("q")
+        # The number of leading entries that the checkpoint in progress has saved.
         self._saved = 0
-        # Replayed entries with their times, which wait for the producers.
+        # Replayed entries with their times, to be applied to the producers once those are loaded.
         self._unapplied: list[tuple[bytes, int]] | None = None
+        # The last result of `update_from`, with the offset and version for which it is valid.
         self._update, self._update_offset, self._update_version = b"", -1, -1
 
     @property
@@ -124,9 +134,9 @@ class CoordinatedLog:
         return self._unapplied is not None
 
     def load_producers(self, snapshot: bytes) -> Iterator[None]:
-        """Loads the stored producers and applies the entries since.
+        """Loads the producers from their stored snapshot, and applies the entries replayed since.
 
-        It yields between short steps, and changes the log only in the last.
+        This generator yields between short steps, and changes the log only in the last step.
 
         Raises:
             CorruptIndexError: The snapshot is corrupt.
@@ -144,10 +154,10 @@ class CoordinatedLog:
         self.stored_bytes = len(snapshot)
 
     def give_up_producers(self) -> None:
-        """Lets the log be saved although its producers are corrupt.
+        """Lets the log be saved although its stored producers are corrupt.
 
-        If replayed entries wait for them, the checkpoint replaces them by an invalid snapshot, so
-        that nobody uses them without those.
+        Replayed entries that wait for the producers are discarded. In that case the next checkpoint
+        stores an invalid snapshot, so that nobody uses the old one without those entries.
         """
         self.is_due_whole |= self.has_unapplied
         self._unapplied = None
@@ -164,16 +174,18 @@ class CoordinatedLog:
         elif header[_PRODUCER_ID] >= 0:
             self._unapplied = self._unapplied or []
             self._unapplied.append((entry, timestamp_ms))
-        if len(self._entries) == self._saved or wal_epoch < self._first_wal_epoch:
+        # The next chunks record the lowest WAL epoch of the entries that are not saved yet.
+        is_first_unsaved = len(self._entries) == self._saved
+        if is_first_unsaved or wal_epoch < self._first_wal_epoch:
             self._first_wal_epoch = wal_epoch
         self.end_offset += header[_LAST_OFFSET_DELTA] + 1
         self._entries.append(entry)
         self._ends.append(self.end_offset)
 
     def update_from(self, offset: int) -> bytes:
-        """Returns the encoded `Update` for a follower at an offset that is in memory.
+        """Returns the encoded `Update` for a following broker whose offset is still in memory.
 
-        Followers at the same offset share it.
+        The result is cached, so brokers at the same offset share it.
         """
         if offset != self._update_offset or self.published.version != self._update_version:
             entries, reached = self.read(offset, _UPDATE_ENTRIES)
@@ -182,14 +194,19 @@ class CoordinatedLog:
         return self._update
 
     def update_with(self, entries: bytes, reached: int) -> bytes:
-        """Returns the encoded `Update` with these entries, which end before `reached`."""
+        """Returns the encoded `Update` with these entries, which end before the offset `reached`.
+
+        If they stop short of the published end, its version is -1, which tells the broker that more
+        follow.
+        """
         version, bounds, end_offset = self.published
         version = version if reached >= end_offset else -1
         return encode_update(self.key, version, bounds, end_offset, entries)
 
     def read(self, offset: int, max_entries: int) -> tuple[bytes, int]:
-        """Returns published entries from the one that holds `offset`, which must be in memory, and
-        the offset after them.
+        """Returns published entries from the one that holds `offset`, and the offset after them.
+
+        The entry at `offset` must still be in memory.
         """
         start = bisect_right(self._ends, offset)
         stop = min(bisect_right(self._ends, self.published.end_offset), start + max_entries)
@@ -198,8 +215,11 @@ class CoordinatedLog:
         return b"".join(self._entries[start:stop]), self._ends[stop - 1]
 
     def save(self, budget: SnapshotBudget) -> tuple[StoredLog, bool, list[Chunk]]:
-        """Returns the state for a checkpoint, whether it has all producers or only the changed
-        ones, and the entries since the last one.
+        """Prepares the log for a checkpoint.
+
+        Returns:
+            The log's state to store; whether that has a whole snapshot of the producers or only
+                their changes; and the chunks of the entries since the last checkpoint.
         """
         assert self._unapplied is None
         chunks = []
@@ -228,20 +248,23 @@ class CoordinatedLog:
             self._update, self._update_offset = b"", -1
 
     def _save_producers(self, budget: SnapshotBudget) -> tuple[bytes, bool]:
-        """A large snapshot is replaced once half of what is stored is outdated, so its cost is
-        shared by that many changes.
+        """Returns the producer data for a checkpoint, and whether it is a whole snapshot or only changes.
+
+        As far as the budget allows, a small snapshot is always stored whole. A large one is stored
+        whole when it is due, when half of it has changed, or when half of what is stored is
+        outdated, so that many changes share its cost.
         """
         if not self.has_producers:
             return (INVALID_SNAPSHOT, True) if self.is_due_whole else (b"", False)
         producers = self.producers
         size_bytes = producers.size_bytes
-        is_wanted = (
+        wants_whole = (
             size_bytes < SMALL_SNAPSHOT_BYTES
             or self.is_due_whole
             or self.stored_bytes > 2 * size_bytes
             or 2 * producers.changed_bytes > size_bytes
         )
-        if is_whole := not size_bytes or (is_wanted and budget.take(size_bytes)):
+        if is_whole := not size_bytes or (wants_whole and budget.take(size_bytes)):
             producers.forget_changes()
             snapshot = producers.to_snapshot() if size_bytes else b""
             self.stored_bytes, self.is_due_whole = 0, False
@@ -254,17 +277,20 @@ class CoordinatedLog:
 def _apply(
     producers: ProducerState, entry: bytes, batch: RecordBatch, offset: int, timestamp_ms: int
 ) -> None:
-    attributes, delta, _, _, producer_id, epoch, sequence, _ = batch.header[_ATTRIBUTES:]
+    """Updates the producer state for a batch or transaction marker that was appended at `offset`."""
+    attributes, last_offset_delta, _, _, producer_id, epoch, sequence, _ = batch.header[
+        _ATTRIBUTES:
+    ]
     if entry[0] == _MARKER:
-        appended = AppendedBatch(offset, offset + delta, 0, timestamp_ms)
+        appended = AppendedBatch(offset, offset + last_offset_delta, 0, timestamp_ms)
         producers.apply(batch, appended, Marker.decode(entry).record)
-        producers.on_high_watermark(offset + delta + 1)
+        producers.on_high_watermark(offset + last_offset_delta + 1)
     elif producer_id >= 0:
         producers.apply_records(
             producer_id,
             epoch,
             sequence,
-            range(offset, offset + delta + 1),
+            range(offset, offset + last_offset_delta + 1),
             timestamp_ms,
             is_transactional=bool(attributes & TRANSACTIONAL_MASK),
         )

@@ -19,12 +19,13 @@ _MAX_UPLOADS: Final = 16
 
 
 class Mirroring:
-    """Uploads rounds when it is asked to, and at once if acknowledgements wait for them.
+    """Uploads a shard's journal rounds when asked to, and at once if acknowledgements wait for them.
 
-    Every object begins with the oldest round that is not known to be mirrored. Uploads can
-    therefore overlap and end in any order, and still leave no hole. A further upload runs beside
-    others only once the shard has had its share of a WAL file for it, so that all shards together
-    need no more such uploads than the brokers do.
+    A round is identified by its sequence number. Every object begins with the oldest round that is
+    not known to be mirrored. Uploads can therefore overlap and end in any order, and still leave no
+    hole. An upload starts beside a running one only after the shard has committed `shard_count` WAL
+    files since the last start, so that all shards together make no more such uploads than the
+    brokers do.
 
     Attributes:
         shard_count: The number of the cluster's shards.
@@ -38,13 +39,17 @@ class Mirroring:
         self._mirror = mirror
         self._on_mirrored = on_mirrored
         self._now_s = asyncio.get_running_loop().time
+        # The rounds that are not mirrored yet, each with the time when it was added.
         self._rounds: deque[tuple[Round, float]] = deque()
         self._tasks = TaskOwner()
         self._repeater = WriteRepeater[MirrorObject](self._tasks)
+        # The running uploads, each with the sequence of its last round.
         self._uploads: dict[asyncio.Task[Exception | None], int] = {}
+        # Acknowledgements wait for the rounds up to this one.
         self._urgent_sequence = 0
+        # The WAL files that were committed since the last upload started.
         self._files = 0
-        self._paced_s = -inf
+        self._paced_flush_at_s = -inf
 
     @property
     def unmirrored_s(self) -> float:
@@ -69,27 +74,34 @@ class Mirroring:
         self._upload_until(sequence)
 
     async def flush(self) -> None:
-        """Returns once every round that was added before the call is in the bucket."""
-        wanted = self._rounds[-1][0].head.sequence if self._rounds else 0
-        while not self.has(wanted):
-            self._upload_until(wanted)
+        """Waits until every round that was added before the call is in the bucket.
+
+        If an upload fails while such a round is still missing, its error is raised.
+        """
+        last_sequence = self._rounds[-1][0].head.sequence if self._rounds else 0
+        while not self.has(last_sequence):
+            self._upload_until(last_sequence)
             ended, _ = await asyncio.wait(self._uploads, return_when=asyncio.FIRST_COMPLETED)
             if any(upload.cancelled() for upload in ended):
                 raise NotLeaderError(f"shard {self._lease.shard} is no longer mirrored from here")
             failure = next(filter(None, (upload.result() for upload in ended)), None)
-            if failure is not None and not self.has(wanted):
+            if failure is not None and not self.has(last_sequence):
                 raise failure
 
     async def flush_paced(self) -> None:
-        """As `flush`, but the calls of a short interval share one upload."""
+        """Waits until the rounds added so far are in the bucket, sharing an upload with other such calls.
+
+        The calls are delayed to common times, at least `_PACE_S` apart, unless an urgent upload is
+        running.
+        """
         if not self._rounds:
             return
         if not self.has(self._urgent_sequence):
             await self.flush()  # An upload is running anyway.
             return
-        if self._paced_s < (now_s := self._now_s()):
-            self._paced_s = max(now_s, self._paced_s + _PACE_S)
-        await asyncio.sleep(self._paced_s - now_s)
+        if self._paced_flush_at_s < (now_s := self._now_s()):
+            self._paced_flush_at_s = max(now_s, self._paced_flush_at_s + _PACE_S)
+        await asyncio.sleep(self._paced_flush_at_s - now_s)
         await self.flush()
 
     async def close(self) -> None:
@@ -97,20 +109,30 @@ class Mirroring:
         await self._tasks.close()
 
     def _upload_until(self, sequence: int) -> None:
-        covered = max(self._uploads.values(), default=0)
-        if self.has(sequence) or covered >= sequence:
+        """Starts one upload towards the round `sequence`, unless that is mirrored or being uploaded.
+
+        Beside an unfinished upload, another starts only after enough WAL files, and only if it
+        reaches further.
+        """
+        uploading_until = max(self._uploads.values(), default=0)
+        if self.has(sequence) or uploading_until >= sequence:
             return
-        if not self.has(covered) and (
+        has_unfinished_upload = not self.has(uploading_until)
+        if has_unfinished_upload and (
             self._files < self.shard_count or len(self._uploads) >= _MAX_UPLOADS
         ):
             return
         rounds = self._next_object()
-        if (last := rounds[-1].head.sequence) > covered:
+        if (last := rounds[-1].head.sequence) > uploading_until:
             self._files = 0
             self._uploads[self._tasks.start(self._upload(rounds))] = last
 
     async def _upload(self, rounds: list[Round]) -> Exception | None:
-        """Stores an object, and returns the error if that fails."""
+        """Stores the rounds as one object. Returns the error if that fails, and otherwise None.
+
+        After a success, the rounds are dropped from the queue, and the next urgent upload starts if
+        one is needed.
+        """
         last = rounds[-1].head.sequence
         try:
             await self._put(
@@ -129,20 +151,28 @@ class Mirroring:
         return None
 
     async def _put(self, name: MirrorObject, data: bytes, *, is_urgent: bool) -> None:
-        """If acknowledgements wait for the object, a stalled upload is repeated under a second name. Both can stay."""
+        """Stores one mirror object.
+
+        If it is urgent, because acknowledgements wait for it, a stalled upload is repeated under a
+        second name. It does no harm if both objects are stored.
+        """
         if not is_urgent:
             await self._mirror.put(name, data)
             return
-        slower: list[asyncio.Task[MirrorObject | Exception]] = []
+        unfinished_attempts: list[asyncio.Task[MirrorObject | Exception]] = []
         try:
             await self._repeater.run(
-                lambda tried: self._mirror.put(tried, data), name, name.repeat, slower
+                lambda attempt_name: self._mirror.put(attempt_name, data),
+                name,
+                name.repeat,
+                unfinished_attempts,
             )
         finally:
-            for attempt in slower:
+            for attempt in unfinished_attempts:
                 attempt.cancel()
 
     def _next_object(self) -> list[Round]:
+        """Returns the oldest unmirrored rounds that fit into one object and share a WAL epoch."""
         rounds: list[Round] = []
         size_bytes = 0
         for pending, _ in self._rounds:

@@ -1,4 +1,7 @@
-"""Remembers each batch's result while its WAL file can be committed, so that a resent commit gets the same result."""
+"""Remembers each batch's result while its WAL file can be committed, so that a resend gets the same result.
+
+A batch is identified by its *coordinates*: the id of its WAL file, and its position in that file.
+"""
 
 import struct
 from array import array
@@ -22,6 +25,7 @@ _NONE: Final = int(Code.NONE)
 _FIELDS: Final = 4
 _RESULT_BYTES: Final = 8 * _FIELDS
 _FILE_BYTES: Final = 250
+_NO_APPEND_TIME: Final = -1
 
 RememberedResult = tuple[int, int, int]
 """A batch's error code, base offset and log append time: a `Result` without the log start offset."""
@@ -36,11 +40,13 @@ def wal_epoch_of(coordinates: bytes) -> int:
 class RememberedResults:
     """Batch results by WAL file and position, at 32 bytes each.
 
-    A file is indexed only from its first lookup until `forget_indexes`.
+    A file's results are one flat array with four integers per batch: its position, error code, base
+    offset and log append time. An index from position to array slot is built at the file's first
+    lookup, and lasts until `forget_indexes`.
 
     Attributes:
         floor: Files of this WAL epoch and earlier ones are forgotten, and must be refused.
-        size_bytes: Memory in use.
+        size_bytes: The memory in use.
     """
 
     def __init__(self) -> None:
@@ -53,9 +59,9 @@ class RememberedResults:
         """Returns the result of the batch at these coordinates, if it has one."""
         file, position = _FILE_AND_POSITION.unpack_from(coordinates)
         if (index := self._indexes.get(file)) is None:
-            stored = self._files.get(file, ())
+            file_results = self._files.get(file, ())
             index = self._indexes[file] = {
-                stored[start]: start for start in range(0, len(stored), _FIELDS)
+                file_results[start]: start for start in range(0, len(file_results), _FIELDS)
             }
         if (start := index.get(position)) is None:
             return None
@@ -73,11 +79,13 @@ class RememberedResults:
         self.size_bytes += _RESULT_BYTES
 
     def add_round(self, written: Round) -> None:
-        """Remembers the results that a round records, and follows its floor.
+        """Remembers the results that a journal round records, and raises the floor as the round says.
 
         Raises:
             CorruptDataError: An entry is malformed. Nothing was added.
         """
+        # A run is consecutive batch entries, or one entry of another kind. Each entry follows its
+        # log's key. All runs are parsed first, so that a malformed round adds nothing.
         for run in list(written.runs()):
             if (kind := run[KEY_BYTES]) == Kind.BATCH:
                 self._add_batches(run)
@@ -100,7 +108,11 @@ class RememberedResults:
                 self.size_bytes -= _FILE_BYTES + count * _RESULT_BYTES
 
     def _add_batches(self, run: bytes) -> None:
-        """Adds a file's batches together, because a standby does this for every batch of another shard."""
+        """Remembers a successful result for each batch entry in a run of consecutive ones.
+
+        Each file's batches are added together for speed, because a standby does this for every
+        batch of a shard that it follows.
+        """
         for file, batches in groupby(_KEYED_BATCH.iter_unpack(run), _file_of):
             if (results := self._results_of(file)) is not None:
                 added: list[int] = []
@@ -109,7 +121,7 @@ class RememberedResults:
                         position,
                         _NONE,
                         offset,
-                        time_ms if attributes & TIMESTAMP_TYPE_MASK else -1,
+                        time_ms if attributes & TIMESTAMP_TYPE_MASK else _NO_APPEND_TIME,
                     )
                 results.fromlist(added)
                 self.size_bytes += len(added) // _FIELDS * _RESULT_BYTES

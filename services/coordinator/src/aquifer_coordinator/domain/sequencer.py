@@ -1,5 +1,10 @@
-"""Orders batches, markers and changes of log bounds, without I/O. Every decision becomes an entry
-of the journal's open round.
+"""Orders batches, transaction markers and changes of log bounds, without I/O.
+
+Every decision becomes an entry in the journal's *open round*, the entries that the next database
+commit will write. A *commit* here is a broker's request to assign offsets to one batch in a WAL
+file, and the batch's *coordinates* are its place in that file. The result EARLY means that a commit
+cannot be decided yet: nothing is recorded, and the broker sends it again. A log's *producers* are
+its producer state, which may not be loaded yet.
 """
 
 import itertools
@@ -40,6 +45,10 @@ from aquifer_coordinator.domain.log import CoordinatedLog, PublishedState, Snaps
 from aquifer_coordinator.domain.results import RememberedResult, RememberedResults, wal_epoch_of
 
 _BATCH: Final = bytes((Kind.BATCH,))
+# An entry begins with its kind.
+_KIND_BYTES: Final = 1
+# The offset or time in a result that has none.
+_UNSET: Final = -1
 # An idle shard raises its floor only this often. Each rise costs a round, a mirror object, a checkpoint and a manager's
 # listings, and without commits it frees only uncommitted files.
 _IDLE_FLOOR_MS: Final = 180_000
@@ -72,7 +81,10 @@ class ClosedRound(NamedTuple):
 
 @dataclass(slots=True)
 class _Draft:
-    """A checkpoint to which logs are still being added."""
+    """A checkpoint to which logs are still being added.
+
+    `logs` have a whole snapshot of their producers, and `amended` have only the changes.
+    """
 
     sequence: int
     floor: int
@@ -114,16 +126,19 @@ class Sequencer:
         self._producer_expiration_ms = producer_expiration_ms
         # Versions start at random, because a broker may still hold one from another owner.
         self._versions = itertools.count(secrets.randbits(62))
-        self._unknown = UnknownProducers()
+        self._unknown_producers = UnknownProducers()
+        # The keys and entries of the open round.
         self._body: list[bytes] = []
-        self._touched: dict[CoordinatedLog, None] = {}
+        self._changed_in_round: dict[CoordinatedLog, None] = {}
+        # The logs that the next checkpoint must save.
         self._unsaved: dict[CoordinatedLog, None] = {}
+        # The logs of the checkpoint in progress, and those of them that its draft still lacks.
         self._saving: Collection[CoordinatedLog] = ()
         self._to_save: dict[CoordinatedLog, None] = {}
         self._draft: _Draft | None = None
-        self._replayed: dict[CoordinatedLog, None] = {}
+        self._awaiting_producers: dict[CoordinatedLog, None] = {}
         # The last epoch with a commit. Files may also have been written while the shard had no owner.
-        self._busy_epoch = wal_epoch
+        self._last_commit_epoch = wal_epoch
 
     def load(self, stored: Iterable[StoredLog]) -> None:
         """Adds logs from the checkpoint, unless they are loaded."""
@@ -133,7 +148,7 @@ class Sequencer:
 
     def unload(self, is_idle: Callable[[LogKey], bool]) -> None:
         """Drops the idle logs that the stored checkpoint describes in full."""
-        changed = {*self._touched, *self._unsaved, *self._saving}
+        changed = {*self._changed_in_round, *self._unsaved, *self._saving}
         for key in [key for key, log in self.logs.items() if log not in changed and is_idle(key)]:
             del self.logs[key]
 
@@ -146,11 +161,12 @@ class Sequencer:
     ) -> list[Result]:
         """Appends or refuses each commit, in order, and returns the results.
 
-        `batches` are the commits' parsed placeholders. Commits to an `unreadable` log get NOT_ENOUGH_REPLICAS.
-        A producer's batch is EARLY while its log's producers are not loaded, also on its last try.
+        `batches` are the commits' parsed placeholders. `verify` checks a batch that would begin a
+        transaction. Commits to an `unreadable` log get NOT_ENOUGH_REPLICAS. A batch with a producer
+        id is EARLY while its log's producers are not loaded, even on its last try.
         """
         now_ms = self._clock.now_ms()
-        self._busy_epoch = self.wal_epoch
+        self._last_commit_epoch = self.wal_epoch
         results = [
             _UNREADABLE if commit.key in unreadable else self._commit(commit, batch, verify, now_ms)
             for commit, batch in zip(commits, batches, strict=True)
@@ -167,16 +183,22 @@ class Sequencer:
         return producer.producer_epoch == batch.producer_epoch
 
     def end_transaction(self, key: LogKey, request: EndRequest) -> Result:
-        """Appends a marker, unless it would decide an earlier transaction whose own marker is lost.
+        """Appends a transaction's marker to one log, and returns its offset or an error code.
 
-        A log whose producers could not be loaded gets NOT_ENOUGH_REPLICAS.
+        The marker is refused if the producer's open transaction in the log is older than the
+        request's, because it would then decide an earlier transaction whose own marker is lost. A
+        log whose producers could not be loaded gets NOT_ENOUGH_REPLICAS.
         """
         if (log := self.logs.get(key)) is None:
             return _UNKNOWN
         if not log.has_producers:
             return _UNREADABLE
-        entry = log.producers.peek(request.producer_id)
-        if entry and entry.txn_first_offset is not None and entry.epoch < request.batch_epoch:
+        producer = log.producers.peek(request.producer_id)
+        if (
+            producer
+            and producer.txn_first_offset is not None
+            and producer.epoch < request.batch_epoch
+        ):
             return Result(Code.INVALID_PRODUCER_EPOCH)
         marker = Marker(
             log.end_offset,
@@ -192,7 +214,7 @@ class Sequencer:
             log.producers.check(batch, AppendOrigin.COORDINATOR, marker.record)
         except ProducerError as error:
             return Result(error.kafka_error_code)
-        self._before_change(log)
+        self._save_before_change(log)
         log.append(marker.encode(), batch, marker.timestamp_ms, self.wal_epoch)
         self._add_log_entry(log, marker.encode())
         return Result(Code.NONE, marker.offset)
@@ -203,38 +225,47 @@ class Sequencer:
             self._add_entry(key, Notice(end_offset, *request).encode())
 
     def raise_bounds(self, key: LogKey, proposed: Bounds) -> None:
-        """Raises a log's bounds to those that a broker proposes.
+        """Raises a log's leader epoch, log start and released offset to those that a broker proposes.
 
-        Ignores a stale leader epoch, and offsets past the published end.
+        No bound ever falls. The proposal is ignored if its leader epoch is stale, or if one of its
+        offsets is past the published end.
         """
-        if (log := self.logs.get(key)) is None or proposed == (before := log.bounds):
+        if (log := self.logs.get(key)) is None or proposed == (current := log.bounds):
             return
-        highest = max(proposed.log_start_offset, proposed.released_offset)
-        if proposed.leader_epoch < before.leader_epoch or highest > log.published.end_offset:
+        highest_offset = max(proposed.log_start_offset, proposed.released_offset)
+        if (
+            proposed.leader_epoch < current.leader_epoch
+            or highest_offset > log.published.end_offset
+        ):
             return
-        released = proposed if proposed.released_offset > before.released_offset else before
-        bounds = released._replace(
-            leader_epoch=proposed.leader_epoch,
-            log_start_offset=max(before.log_start_offset, proposed.log_start_offset),
+        # The released offset and its epoch belong together, so both come from the same bounds.
+        further_released = (
+            proposed if proposed.released_offset > current.released_offset else current
         )
-        if bounds != before:
-            self._before_change(log)
+        bounds = further_released._replace(
+            leader_epoch=proposed.leader_epoch,
+            log_start_offset=max(current.log_start_offset, proposed.log_start_offset),
+        )
+        if bounds != current:
+            self._save_before_change(log)
             log.bounds = bounds
             self._add_log_entry(log, bounds.encode())
 
     def advance(self, wal_epoch: int, floor: int) -> None:
-        """Adopts the cluster's WAL epoch, and its floor: the newest epoch that takes no commits.
+        """Adopts the cluster's WAL epoch, and records its floor: the newest epoch that takes no commits.
 
-        Both are times in milliseconds.
+        Both are times in milliseconds. A shard with a commit above its own floor records every rise
+        of the floor. An idle shard waits until the floor has risen by `_IDLE_FLOOR_MS`, or by twice
+        its distance from the current epoch if that is less.
         """
         self.wal_epoch = max(self.wal_epoch, wal_epoch, floor + 1)
-        lag_ms, is_idle = floor - self.results.floor, self._busy_epoch <= self.results.floor
+        lag_ms, is_idle = floor - self.results.floor, self._last_commit_epoch <= self.results.floor
         if lag_ms >= (min(_IDLE_FLOOR_MS, 2 * (self.wal_epoch - floor)) if is_idle else 1):
             self.results.raise_floor(floor)
             self._add_entry(NO_LOG, encode_floor(floor))
 
     def close_round(self) -> ClosedRound:
-        """Ends the open round."""
+        """Ends the open round, and returns it with the log states to publish once it is revealed."""
         previous = self.head
         if not self._body:
             return ClosedRound(previous, None, ())
@@ -243,10 +274,12 @@ class Sequencer:
         return ClosedRound(previous, closed, self._states_to_publish(closed.wal_epoch))
 
     def replay(self, wal_epoch: int, entries: Iterable[tuple[LogKey, bytes]]) -> None:
-        """Applies a round of an earlier owner to the logs. Load them first.
+        """Applies a round of an earlier owner to the logs, and publishes their states.
+
+        Load the logs first, because entries for any other log are skipped.
 
         Raises:
-            CorruptDataError: It does not continue a log.
+            CorruptDataError: An entry does not continue its log.
         """
         now_ms = self._clock.now_ms()
         for key, entry in entries:
@@ -257,27 +290,35 @@ class Sequencer:
             else:
                 _replay_append(log, entry, wal_epoch, now_ms)
                 if not log.has_producers:
-                    self._replayed[log] = None
-            self._touched[log] = None
+                    self._awaiting_producers[log] = None
+            self._changed_in_round[log] = None
         for log, published in self._states_to_publish(wal_epoch):
             log.published = published
 
     def unapplied(self) -> list[CoordinatedLog]:
         """Returns the logs whose producers must be loaded before the next checkpoint."""
-        self._replayed = {log: None for log in self._replayed if log.has_unapplied}
-        return list(self._replayed)
+        self._awaiting_producers = {
+            log: None for log in self._awaiting_producers if log.has_unapplied
+        }
+        return list(self._awaiting_producers)
 
     def expire_producers(self, logs: Iterable[CoordinatedLog] | None = None) -> Iterator[None]:
-        """Removes expired producers from these logs, or from the changed ones. It yields between short steps."""
+        """Removes expired producers from `logs`, or by default from the logs changed since the checkpoint.
+
+        It also makes room in a log that is near its limit of producers. This generator yields
+        between short steps.
+        """
         now_ms, expiration_ms = expiry_time_ms(self._clock), self._producer_expiration_ms
-        # Waiting a little lets one scan of a log remove many producers.
+        # A changed log is scanned only once its oldest producer is overdue by 1 %, so that one scan
+        # removes many producers.
         overdue_ms = now_ms - expiration_ms - (expiration_ms // 100 if logs is None else 0)
         work = 0
-        for log in [*self._unsaved, *self._touched] if logs is None else logs:
+        for log in [*self._unsaved, *self._changed_in_round] if logs is None else logs:
             producers = log.producers
             if producers.oldest_ms <= overdue_ms:
                 work += len(producers)
                 producers.remove_expired(now_ms, expiration_ms)
+            # Making room scans a log full of producers, so it counts as a whole step.
             work += _STEP_WORK if producers.make_room() else 2
             if work >= _STEP_WORK:
                 work = 0
@@ -301,7 +342,10 @@ class Sequencer:
         return self._draft is not None
 
     def begin_checkpoint(self) -> None:
-        """Fixes the state that the next checkpoint has. The open round must be empty, and no log may be `unapplied`."""
+        """Begins a checkpoint of the current state, which later changes do not affect.
+
+        The open round must be empty, and no log may be `unapplied`.
+        """
         assert not self._body
         assert self._draft is None
         self._saving, self._unsaved = self._unsaved, {}
@@ -309,9 +353,10 @@ class Sequencer:
         self._draft = _Draft(self.head.sequence, self.results.floor)
 
     def save_logs(self) -> Iterator[None]:
-        """Adds the logs to the checkpoint that has begun.
+        """Adds the changed logs to the checkpoint that has begun.
 
-        It yields between short steps, in which a log that changes is added first.
+        This generator yields between short steps. If a log is about to change meanwhile, it is
+        added just before its change.
         """
         work = 0
         while self._to_save:
@@ -321,13 +366,13 @@ class Sequencer:
                 yield
 
     def checkpoint(self) -> Checkpoint:
-        """Completes the checkpoint that has begun, or makes one at once, and returns it.
+        """Completes and returns the checkpoint that has begun, or makes a whole one at once.
 
-        `checkpoint_stored` must follow.
+        Call `checkpoint_stored` once the database has it.
         """
         if self._draft is None:
             self.begin_checkpoint()
-        deque(self.save_logs(), maxlen=0)
+        deque(self.save_logs(), maxlen=0)  # This runs the remaining steps without pausing.
         draft = self._draft
         assert draft is not None
         return Checkpoint(
@@ -353,7 +398,8 @@ class Sequencer:
         draft.chunks += chunks
         return _LOG_WORK + len(stored.producers) // 100
 
-    def _before_change(self, log: CoordinatedLog) -> None:
+    def _save_before_change(self, log: CoordinatedLog) -> None:
+        """Adds a log to the checkpoint in progress, if that still lacks it, so that it gets the old state."""
         if log in self._to_save:
             del self._to_save[log]
             self._save(log)
@@ -361,6 +407,12 @@ class Sequencer:
     def _commit(
         self, commit: Commit, batch: RecordBatch, verify: TransactionCheck, now_ms: int
     ) -> Result:
+        """Decides one commit, records the decision, and returns the result.
+
+        A commit that was decided before gets its remembered result. One whose WAL file is at or
+        below the floor, or of a future epoch, gets a timeout. A duplicate or refused batch is
+        journaled as an `Outcome`, so that the next owner remembers its result too.
+        """
         if (log := self.logs.get(commit.key)) is None:
             return _UNKNOWN
         coordinates, results = encoded_coordinates(commit.placeholder), self.results
@@ -372,6 +424,7 @@ class Sequencer:
                 return _EARLY
             if not log.producers.is_continued_by(batch):
                 if commit.is_last_try and now_ms < log.patient_until_ms:
+                    # Its predecessor may have just been deferred while the producers were loading.
                     commit = commit._replace(is_last_try=False)
                 result = self._result_without_append(log, commit, batch, verify)
             if result is None:
@@ -386,50 +439,66 @@ class Sequencer:
     def _result_without_append(
         self, log: CoordinatedLog, commit: Commit, batch: RecordBatch, verify: TransactionCheck
     ) -> RememberedResult | None:
-        """Returns the result of a batch that is a duplicate, early or refused; None if the batch is to be appended."""
+        """Returns the result of a batch that is a duplicate, early or refused, or None to append it.
+
+        A batch that is still early on its last try gets KAFKA_STORAGE_ERROR, which producers retry.
+        A duplicate gets the offset of its `original`.
+        """
         if self._is_early(log, commit, batch):
-            return Code.KAFKA_STORAGE_ERROR if commit.is_last_try else Code.EARLY, -1, -1
+            return Code.KAFKA_STORAGE_ERROR if commit.is_last_try else Code.EARLY, _UNSET, _UNSET
         try:
             original = log.producers.check(batch, AppendOrigin.CLIENT)
         except ProducerError as error:
-            return error.kafka_error_code, -1, -1
+            return error.kafka_error_code, _UNSET, _UNSET
         if original is not None:
-            time_ms = original.timestamp_ms if commit.log_append_time else -1
+            time_ms = original.timestamp_ms if commit.log_append_time else _UNSET
             return Code.NONE, original.first_offset, time_ms
         if batch.is_transactional and not self.is_open(log.key, batch):
             code = verify(log.key, batch)
-            return (code, -1, -1) if code else None
+            return (code, _UNSET, _UNSET) if code else None
         return None
 
     def _is_early(self, log: CoordinatedLog, commit: Commit, batch: RecordBatch) -> bool:
-        """Whether an earlier batch of the producer, which may be at another broker, is missing."""
+        """Whether the batch must wait for an earlier batch of its producer, which may be at another broker.
+
+        A batch without a producer id waits until the predecessor that its commit names has
+        succeeded. Any other batch waits while there is a gap in its producer's sequence.
+        """
         if batch.producer_id < 0:
-            before = self.results.find(commit.predecessor) if commit.has_predecessor else None
-            return commit.has_predecessor and (before is None or before[0] != Code.NONE)
-        entry = log.producers.peek(batch.producer_id)
-        if not has_sequence_gap(entry, batch):
+            predecessor_result = (
+                self.results.find(commit.predecessor) if commit.has_predecessor else None
+            )
+            return commit.has_predecessor and (
+                predecessor_result is None or predecessor_result[0] != Code.NONE
+            )
+        producer = log.producers.peek(batch.producer_id)
+        if not has_sequence_gap(producer, batch):
             return False
         if commit.has_predecessor or not commit.is_last_try:
             return True
-        # If the producer is known, the check of its state refuses the gap.
+        # On the last try, a known producer's gap is left to the check of its state, which refuses
+        # it. An unknown producer may have expired, so its oldest outstanding batch may proceed.
         coordinates = encoded_coordinates(commit.placeholder)
-        return entry is None and not self._unknown.is_oldest(log.key, batch, coordinates)
+        return producer is None and not self._unknown_producers.is_oldest(
+            log.key, batch, coordinates
+        )
 
     def _append(
         self, log: CoordinatedLog, commit: Commit, batch: RecordBatch, wal_epoch: int, now_ms: int
     ) -> RememberedResult:
+        """Appends a batch at the log's end, adds its entry to the open round, and returns its result."""
         offset, entry = log.end_offset, bytearray(_BATCH + commit.placeholder)
-        patch_header(entry, 1, offset, log.bounds.leader_epoch)
+        patch_header(entry, _KIND_BYTES, offset, log.bounds.leader_epoch)
         if commit.log_append_time:
-            patch_max_timestamp_and_type(entry, 1, now_ms)
+            patch_max_timestamp_and_type(entry, _KIND_BYTES, now_ms)
         if self._to_save:
-            self._before_change(log)
+            self._save_before_change(log)
         log.append(frozen := bytes(entry), batch, now_ms, wal_epoch)
         self._add_log_entry(log, frozen)
-        return _NONE, offset, now_ms if commit.log_append_time else -1
+        return _NONE, offset, now_ms if commit.log_append_time else _UNSET
 
     def _add_log_entry(self, log: CoordinatedLog, entry: bytes) -> None:
-        self._touched[log] = None
+        self._changed_in_round[log] = None
         self._add_entry(log.key, entry)
 
     def _add_entry(self, key: LogKey, entry: bytes) -> None:
@@ -437,15 +506,24 @@ class Sequencer:
         self.open_bytes += len(key) + len(entry)
 
     def _states_to_publish(self, wal_epoch: int) -> list[tuple[CoordinatedLog, PublishedState]]:
-        touched, self._touched = self._touched, {}
-        self._unsaved |= touched
-        for log in touched:
+        """Returns the new state of each log that the round changed, and marks those logs as unsaved."""
+        changed_logs, self._changed_in_round = self._changed_in_round, {}
+        self._unsaved |= changed_logs
+        for log in changed_logs:
             log.last_wal_epoch = wal_epoch
         version = next(self._versions)
-        return [(log, PublishedState(version, log.bounds, log.end_offset)) for log in touched]
+        return [(log, PublishedState(version, log.bounds, log.end_offset)) for log in changed_logs]
 
 
 def _replay_append(log: CoordinatedLog, entry: bytes, wal_epoch: int, now_ms: int) -> None:
+    """Appends an earlier owner's batch or marker entry to a log. `wal_epoch` is that of its round.
+
+    The time of the append is taken from the entry if the coordinator set its timestamp, and is
+    otherwise `now_ms`.
+
+    Raises:
+        CorruptDataError: The entry does not begin at the log's end offset.
+    """
     batch = batch_of(entry)
     if batch.base_offset != log.end_offset:
         raise CorruptDataError(
@@ -453,6 +531,6 @@ def _replay_append(log: CoordinatedLog, entry: bytes, wal_epoch: int, now_ms: in
             f" {log.end_offset}; run `aquifer metadata rebuild` on an empty database"
         )
     if entry[0] == Kind.BATCH:
-        wal_epoch = wal_epoch_of(encoded_coordinates(entry[1:]))
-    is_stamped = batch.is_control or batch.timestamp_type is TimestampType.LOG_APPEND_TIME
-    log.append(entry, batch, batch.max_timestamp_ms if is_stamped else now_ms, wal_epoch)
+        wal_epoch = wal_epoch_of(encoded_coordinates(entry[_KIND_BYTES:]))
+    has_append_time = batch.is_control or batch.timestamp_type is TimestampType.LOG_APPEND_TIME
+    log.append(entry, batch, batch.max_timestamp_ms if has_append_time else now_ms, wal_epoch)
