@@ -1,5 +1,8 @@
-"""Deletes the WAL files and mirror objects of coordinated topics, a whole epoch at a time (rule J6
-of docs/internals/coordinator.md).
+"""Deletes the WAL files and mirror objects of coordinated topics, a whole WAL epoch at a time.
+
+A WAL epoch is *free* once none of its files can be committed any more, and no partition uses it.
+`EpochUse` is a snapshot from the database that tells which epochs are free. Mirror objects are the
+journal's copy in the bucket. This is rule J6 of docs/internals/coordinator.md.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
@@ -25,7 +28,7 @@ _UNCHANGED_PAUSE_S: Final = 60.0
 but new uploads must be counted.
 """
 _MAX_KNOWN_FILES: Final = 200_000
-"""It bounds a listing to about 80 MB. A broker that uploads 50 files a second keeps half a million
+"""Bounds a listing to about 80 MB. A broker that uploads 50 files a second keeps half a million
 while slow partitions wait for their rolls.
 """
 
@@ -52,10 +55,16 @@ class ListedMirror(Protocol):
 
 @dataclass(slots=True, kw_only=True)
 class _Listing:
-    """What the store held at `listed_s`, without what was deleted since. `use` was read just before.
+    """What the store held at `listed_s`, without what was deleted since.
 
     Attributes:
-        files: Those that can be deleted first. The others are only counted, and left to a later listing.
+        use: The use of epochs, as read just before the listing.
+        count: How many files and mirror objects the listing ended with.
+        files: The WAL files that can be deleted first. If there are too many, the others are only
+            counted, and left to a later listing.
+        objects: The mirror objects.
+        other_files, other_bytes, oldest_other_ms: The number, size and earliest creation time of
+            the files that are only counted.
     """
 
     use: EpochUse
@@ -68,9 +77,9 @@ class _Listing:
     oldest_other_ms: int = 0
 
     def shorten(self) -> None:
-        """Keeps three quarters of the most files.
+        """Cuts `files` down to three quarters of `_MAX_KNOWN_FILES`, and only counts the rest.
 
-        The newest are only counted from now on, beginning with those in use.
+        Files of free epochs are kept in preference to those in use, and older ones to newer ones.
         """
         is_free = cache(self.use.is_free)
         ranked = sorted(self.files, key=lambda file_id: (not is_free(file_id.epoch), file_id.epoch))
@@ -122,7 +131,7 @@ class EpochCollector:
         store = self._files_of(wal_namespace(use.cluster_id))
         mirror = self._mirror_of(use.cluster_id)
         listing = self._listing
-        if listing is None or self._is_due(listing, use):
+        if listing is None or self._is_listing_due(listing, use):
             listing = self._listing = await self._list(use, store, mirror)
             self._count(listing)
             # A listing can take minutes, in which the database may have been replaced.
@@ -131,36 +140,42 @@ class EpochCollector:
         try:
             await self._delete_free(use, listing, store, mirror)
         finally:
-            if self.files != len(listing.files) + listing.other_files:
+            has_deleted_files = self.files != len(listing.files) + listing.other_files
+            if has_deleted_files:
                 self._count(listing)
 
     async def _delete_free(
         self, use: EpochUse, listing: _Listing, store: ListedFiles, mirror: ListedMirror
     ) -> None:
+        """Deletes the listed mirror objects of free epochs, and then the listed WAL files of those."""
         is_free = cache(use.is_free)
-        # The mirror goes first, so that an interrupted pass leaves a rebuild no entries without files.
-        # An object that the store keeps is harmless, like one of an epoch that another partition uses.
+        # The mirror goes first, so that after an interrupted pass a rebuild finds no journal entries
+        # whose files are gone. A mirror object that cannot be deleted is harmless, like one that
+        # stays because another partition uses its epoch.
         objects = sorted(mirrored for mirrored in listing.objects if is_free(mirrored.wal_epoch))
         await self.mirror_deletions.run(objects, partial(_delete_objects, mirror, listing))
         files = sorted(file_id for file_id in listing.files if is_free(file_id.epoch))
-        before = self.deleted_files
+        deleted_before = self.deleted_files
         try:
             await self.deletions.run(files, partial(self._delete_files, store, listing))
         finally:
-            if deleted := self.deleted_files - before:
+            if deleted := self.deleted_files - deleted_before:
                 epochs = len({file_id.epoch for file_id in files})
                 logger.info("wal_epochs_deleted", files=deleted, epochs=epochs)
 
-    def _is_due(self, listing: _Listing, use: EpochUse) -> bool:
+    def _is_listing_due(self, listing: _Listing, use: EpochUse) -> bool:
+        """Whether to list the store again. The pause grows with the size of the last listing."""
         if use.cluster_id != listing.use.cluster_id:
             return True
-        least_s = _UNCHANGED_PAUSE_S if use == listing.use else 0
-        pause_s = max(listing.count / _LISTED_PER_S, least_s)
+        min_pause_s = _UNCHANGED_PAUSE_S if use == listing.use else 0
+        pause_s = max(listing.count / _LISTED_PER_S, min_pause_s)
         return self._clock.monotonic_s() - listing.listed_s >= min(pause_s, self._scan_interval_s)
 
     async def _list(self, use: EpochUse, store: ListedFiles, mirror: ListedMirror) -> _Listing:
-        """Lists the store. It deletes in between whenever the listing is full, so that its size
-        does not limit the rate of deletions.
+        """Lists the WAL files and the mirror objects.
+
+        Whenever the listing is full, its free files are deleted before it continues, so that the
+        limit on its size does not limit the rate of deletions.
         """
         listing = _Listing(use=use)
         async with aclosing(store.stream()) as files:
@@ -174,6 +189,7 @@ class EpochCollector:
         return listing
 
     async def _make_room(self, listing: _Listing, store: ListedFiles, mirror: ListedMirror) -> None:
+        """Shrinks a full listing: deletes its free files, and then only counts any that are too many."""
         use = await self._read_use()
         if use is not None and use.cluster_id == listing.use.cluster_id:
             is_free = cache(use.is_free)
@@ -185,6 +201,7 @@ class EpochCollector:
     async def _delete_files(
         self, store: ListedFiles, listing: _Listing, batch: Sequence[WalFileId]
     ) -> Mapping[WalFileId, str]:
+        """Deletes WAL files from the store and the listing. Returns the cause for each that is left."""
         left = await store.delete_each(batch)
         for file_id in batch:
             if file_id not in left:
@@ -193,6 +210,7 @@ class EpochCollector:
         return left
 
     def _count(self, listing: _Listing) -> None:
+        """Sets the number, size and oldest creation time of the WAL files from a listing."""
         files = listing.files.values()
         self.files = len(files) + listing.other_files
         self.size_bytes = sum(file.size_bytes for file in files) + listing.other_bytes

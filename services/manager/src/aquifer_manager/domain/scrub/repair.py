@@ -1,4 +1,10 @@
-"""Scrub repairs: deletes proven orphans and copies missing segments again."""
+"""Repairs what a scrub has found: deletes proven orphans and copies missing segments again.
+
+An *orphan* is a stored segment that metadata does not list. A *lost* segment is one that metadata
+lists, but that is missing from the store or corrupt. Its records are copied again from its
+*sources*: the leader's local segments, and the segments that it replaced in a rewrite, if those are
+still stored.
+"""
 
 from dataclasses import dataclass, replace
 
@@ -40,8 +46,8 @@ from aquifer_manager.domain.scrub.replaced_copies import ReplacedCopies
 
 logger = structlog.get_logger(__name__)
 
-_REASON = "scrub: not in the store"
-_LOST = "scrub: loss accepted"
+_MISSING_REASON = "scrub: not in the store"
+_LOSS_ACCEPTED_REASON = "scrub: loss accepted"
 _LOCAL_SEGMENTS_AT_ONCE = 64
 
 
@@ -96,11 +102,16 @@ class ScrubRepair:
             return None
 
     async def advise(self, finding: TaskAction, coverage: Coverage) -> TaskAction:
-        """Adds the possible remedy to a missing or corrupt segment's finding, given its coverage by intact segments."""
+        """Returns a missing segment's finding with its remedy, or with the reason why it has none.
+
+        `coverage` tells which of the segment's offsets intact segments have. The finding of a
+        corrupt segment is returned unchanged.
+        """
         if finding.action is not ActionKind.MISSING:
             return finding
         segment = finding.segment
-        if not coverage.left(None, 0):
+        uncovered_ranges = coverage.left(None, 0)
+        if not uncovered_ranges:
             return replace(finding, remedy=Remedy.REMOVE, detail="other copies hold its records")
         tip = segment.topic_id_partition
         assignment = self._registry.leader(tip)
@@ -128,7 +139,10 @@ class ScrubRepair:
         return replace(finding, healed=True)
 
     async def heal_missing(self, finding: TaskAction) -> TaskAction:
-        """Copies a missing segment again under a new id, then takes the lost copy out of metadata.
+        """Takes a missing segment out of metadata, and returns its finding with the outcome.
+
+        If the remedy is COPY_AGAIN, the segment's records are first copied under new ids, and
+        nothing is taken out unless all of them could be.
 
         Raises:
             AquiferError: a step failed; a copy that was made stays, and the next scrub completes
@@ -145,7 +159,7 @@ class ScrubRepair:
             return replace(finding, remedy=Remedy.NONE, detail="its leader no longer has it")
         await self._deletion.delete(
             segment,
-            reason=_REASON,
+            reason=_MISSING_REASON,
             broker_id=assignment.broker_id,
             leader_epoch=assignment.leader_epoch,
         )
@@ -163,17 +177,18 @@ class ScrubRepair:
                 "its leader, which may still have it, is not registered with this manager"
             )
         try:
-            is_copied = await self._copy_again(assignment, segment, parts=True)
+            is_fully_restored = await self._copy_again(assignment, segment, parts=True)
         except AquiferError:
-            # A diskless log learns only from the attempt that its WAL files are gone.
-            is_copied = await self._copy_again(assignment, segment, parts=True)
+            # A diskless log learns only from the failed attempt that its WAL files are gone, so a
+            # second attempt can succeed.
+            is_fully_restored = await self._copy_again(assignment, segment, parts=True)
         await self._deletion.delete(
             segment,
-            reason=_LOST,
+            reason=_LOSS_ACCEPTED_REASON,
             broker_id=assignment.broker_id,
             leader_epoch=assignment.leader_epoch,
         )
-        if is_copied:
+        if is_fully_restored:
             return replace(finding, remedy=Remedy.COPY_AGAIN, healed=True)
         self._log("lost_segment_discarded", segment, finding.reason)
         return replace(
@@ -183,9 +198,10 @@ class ScrubRepair:
     async def _copy_again(
         self, assignment: Assignment, segment: RemoteLogSegmentMetadata, *, parts: bool
     ) -> bool:
-        """Copies a lost segment's records again, and returns whether that restored all.
+        """Copies a lost segment's records from its sources, and returns whether that restored them all.
 
-        An incomplete copy is made only with `parts`.
+        If the sources have only some of the records, they are copied only with `parts`. The
+        leader's active segment is rolled first if it has any of the records.
         """
         tip, broker = assignment.topic_id_partition, self._logs.broker(assignment)
         await self._logs.prepare(assignment)
@@ -211,28 +227,36 @@ class ScrubRepair:
         return sources.is_whole
 
     async def _sources(self, assignment: Assignment, segment: RemoteLogSegmentMetadata) -> _Sources:
-        """Finds the segments that a lost one replaced, and the leader's segments for the offsets that those lack."""
+        """Finds the segments from which a lost segment's records can be copied again.
+
+        The segments that it replaced are preferred if they have all its offsets, and next the
+        leader's local segments if those have all its records. Otherwise both kinds are returned.
+        """
         log = await self._local_log(assignment, segment)
-        wanted, replaced = (
+        lost_offsets, replaced = (
             offsets_of(segment, log.log_start_offset),
             await self._replaced.of(segment),
         )
-        rest = without([wanted], map(offsets_of, replaced))
-        if replaced and not rest:
+        uncovered = without([lost_offsets], map(offsets_of, replaced))
+        if replaced and not uncovered:
             return _Sources(log=log, local=[], replaced=replaced, is_whole=True)
         local = local_copies(log, segment)
         if replaces(local, segment, log.log_start_offset):
             return _Sources(log=log, local=local, replaced=[], is_whole=True)
-        rest = without(rest, (range(rolled.base_offset, rolled.end_offset + 1) for rolled in local))
+        uncovered = without(
+            uncovered, (range(rolled.base_offset, rolled.end_offset + 1) for rolled in local)
+        )
         ends = (rolled.end_offset + 1 for rolled in log.segments)
-        unrolled = max([log.local_log_start_offset, *ends])
+        active_segment_start = max([log.local_log_start_offset, *ends])
         return _Sources(
             log=log,
             local=local,
             replaced=replaced,
-            is_whole=bool(replaced) and not rest,
+            is_whole=bool(replaced) and not uncovered,
+            # The lost segment ends among the stable records of the active segment, and the leader
+            # has its last offset in the same leader epoch.
             needs_roll=not segment.is_compacted
-            and unrolled < wanted.stop <= log.last_stable_offset
+            and active_segment_start < lost_offsets.stop <= log.last_stable_offset
             and log.epoch_cache().epoch_for_offset(segment.end_offset)
             == max(segment.segment_leader_epochs),
         )
@@ -240,7 +264,10 @@ class ScrubRepair:
     async def _local_log(
         self, assignment: Assignment, segment: RemoteLogSegmentMetadata
     ) -> LogDescription:
-        """The leader's log, with all rolled segments up to the end of a remote one."""
+        """Describes the leader's log, with its rolled segments from `segment`'s start to its end.
+
+        The leader lists a limited number of segments at once, so this may take several requests.
+        """
         rolled: list[RolledSegment] = []
         while True:
             log = await self._logs.describe(
@@ -253,7 +280,7 @@ class ScrubRepair:
                 return replace(log, segments=tuple(rolled))
 
     async def _is_still_missing(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """Whether metadata still has it finished, and the store still does not have it."""
+        """Whether the segment is still finished in metadata, and still absent from the store."""
         if not await self._is_finished(segment):
             return False
         try:
@@ -263,6 +290,7 @@ class ScrubRepair:
         return False
 
     async def _is_finished(self, segment: RemoteLogSegmentMetadata) -> bool:
+        """Whether metadata lists the segment as COPY_SEGMENT_FINISHED at this moment."""
         tip, start_offset = segment.topic_id_partition, segment.start_offset
         async with closing(listed_segments(self._metadata, tip, start_offset)) as listed:
             async for other in listed:

@@ -1,10 +1,12 @@
 """Decides which process may have a broker id. Callers hold the cluster's lock.
 
-A claim covers the time from the start of a process to its registration. Its row stays after that, so
-that a restart can show that it has the locks of the registered process.
+A *claim* reserves an id from the start of a process to its registration, which replaces the claim
+with a lease. An `incarnation` identifies one run of a process. No two running processes share a
+`lock_id`. A claim's row stays after the registration, so that a restarted process can show by its
+`lock_id` that the registered process is gone.
 
-A lease counts until it was expired, not until its end: while the database is unavailable all leases
-run out, and their holders must get the chance to renew them.
+A lease counts until the service has expired it (`alive` is false), not until its end time: while
+the database is unavailable all leases run out, and their holders must get the chance to renew them.
 """
 
 from datetime import datetime, timedelta
@@ -45,17 +47,19 @@ async def take(
     Args:
         registered: The id's row in the broker table.
         length: How long the claim lasts.
-        longest: A claim that ends later than this dates from before the clock was set back.
+        longest: A claim that ends further ahead than this dates from before the clock was set
+            back, and does not count.
 
     Raises:
         PreconditionError: Another process has the id (STALE_BROKER_EPOCH).
     """
     if registered is not None and registered.incarnation == claim.incarnation:
         return
-    held = await _find(connection, claim.broker_id, longest)
-    if held is None or held.lock_id != claim.lock_id:
-        if held is not None and held.is_live:
-            raise _starting(held)
+    last_claim = await _find(connection, claim.broker_id, longest)
+    lacks_last_claims_lock = last_claim is None or last_claim.lock_id != claim.lock_id
+    if lacks_last_claims_lock:
+        if last_claim is not None and last_claim.is_live:
+            raise _starting(last_claim)
         if registered is not None and registered.alive:
             raise _running(registered)
     values = {
@@ -77,24 +81,30 @@ async def redeem(
     *,
     longest: timedelta,
 ) -> None:
-    """Checks a new registration and ends its claim, which the lease replaces.
+    """Checks that a registering broker may have its id, and ends its claim, which a lease replaces.
+
+    A broker without a claim of its own is refused if another process has a live claim. It is also
+    refused if the id's holder is alive, and either made a claim or has none of the same log
+    directories. `registered` is the id's row in the broker table.
 
     Stored by 0.2.0: registrations without a claim, whose brokers only the directory ids tell apart.
 
     Raises:
         PreconditionError: Another process has the id (STALE_BROKER_EPOCH).
     """
-    held = await _find(connection, announced.broker_id, longest)
+    last_claim = await _find(connection, announced.broker_id, longest)
     of_broker = broker_claim.c.broker_id == announced.broker_id
-    if held is not None and held.incarnation == announced.incarnation:
+    if last_claim is not None and last_claim.incarnation == announced.incarnation:
         ended = func.to_timestamp(0)
         await connection.execute(update(broker_claim).where(of_broker).values(expires_at=ended))
         return
-    if held is not None and held.is_live:
-        raise _starting(held)
+    if last_claim is not None and last_claim.is_live:
+        raise _starting(last_claim)
     if registered is not None and registered.alive:
-        has_claimed = held is not None and held.incarnation == registered.incarnation
-        if has_claimed or (
+        holder_has_claimed = (
+            last_claim is not None and last_claim.incarnation == registered.incarnation
+        )
+        if holder_has_claimed or (
             announced.log_dirs
             and registered.log_dirs
             and {*announced.log_dirs}.isdisjoint(registered.log_dirs)
