@@ -1,8 +1,12 @@
 """Detects that the database has lost commits, as after a failover or the restore of a backup.
 
-After a change, and before it is acknowledged, the service commits a new position. PostgreSQL loses
-only the newest commits, so a database with that position has the change too. This process and its
-callers remember the newest position, and a database that lacks it is marked as outdated.
+After a change, and before it is acknowledged, the service commits a new *position*, which then
+*covers* the change. PostgreSQL loses only the newest commits, so a database with that position has
+the change too. This process and its callers remember the newest position, and a database that lacks
+it is marked as outdated.
+
+A `History` is what one query has read of the database's positions. A *mark* is a moment, taken to
+find out later whether the database's server has been replaced or restarted since.
 """
 
 import asyncio
@@ -45,7 +49,7 @@ class History:
 
     Attributes:
         cluster: The digest of its cluster id.
-        numbers: The last number of the requested writers and of the newest one.
+        numbers: By writer, its last number. It has the requested writers and the newest writer.
         rebuilt_through: Positions up to this number were replaced by a rebuild.
         covers_cluster: No broker, topic or config has changed since `newest`.
         connections: `PositionStore.connections` at the time of the query.
@@ -119,7 +123,8 @@ class RollbackDetector:
     restarted service notices no loss until a process that saw the lost commits calls it. See
     "Callers keep the database's position" in docs/internals/decisions.md.
 
-    Concurrent callers share statements.
+    `position` is the newest position that this process knows. Concurrent callers share database
+    statements: `_reads` batches the comparisons, and `_advances` the commits of new positions.
     """
 
     def __init__(self, store: PositionStore, clock: Clock) -> None:
@@ -128,7 +133,7 @@ class RollbackDetector:
         self._writer = secrets.token_hex(8)
         self._writing = asyncio.Lock()
         self._history: History | None = None
-        self._foreign: _ForeignCall | None = None
+        self._last_foreign_call: _ForeignCall | None = None
         self.position: DatabasePosition | None = None
         self.identity = ""
         self._reads: RequestBatcher[DatabasePosition | None, History] = RequestBatcher(
@@ -144,16 +149,20 @@ class RollbackDetector:
         return self._store.mark
 
     async def admit(self, seen: DatabasePosition | None, caller: str) -> None:
-        """Checks that a caller that has seen this position may be served.
+        """Checks that a caller whose newest position is `seen` may be served.
+
+        The database is queried only if the cached history does not settle the question.
 
         Raises:
             RemoteStorageUnavailableError: The database lacks commits (DATABASE_OUTDATED), or PostgreSQL is unavailable.
         """
         history = self._current()
-        if history is None or not (seen is None or self._is_known(seen, history)):
+        if history is None or not (seen is None or self._is_known_present(seen, history)):
             history = await self._reads.answer(seen)
+            # The read has marked the database as outdated if it lacks a position of its own cluster.
+            # So a position that a healthy database lacks is foreign.
             if seen is not None and not (history.outdated or history.contains(seen)):
-                self._foreign = _ForeignCall(seen, caller, self._clock.monotonic_s())
+                self._last_foreign_call = _ForeignCall(seen, caller, self._clock.monotonic_s())
                 raise _refusal(_FOREIGN.format(caller=caller))
         if history.outdated:
             raise _refusal(history.problem, is_used=history.is_refused)
@@ -161,10 +170,11 @@ class RollbackDetector:
     async def require_position(self, seen: DatabasePosition) -> None:
         """Refuses a read replica that has seen a position which the database lacks.
 
-        It may only read, so no other caller is affected.
+        A read replica may only read, so the database is not marked as outdated, and no other caller
+        is affected.
         """
         history = self._current()
-        if history is None or not self._is_known(seen, history):
+        if history is None or not self._is_known_present(seen, history):
             history = await self._store.history({seen.writer})
             if not history.contains(seen):
                 raise _refusal(_BEHIND_REPLICA)
@@ -181,8 +191,9 @@ class RollbackDetector:
         await self.admit(None, "")
 
     async def cover_cluster(self) -> None:
-        """Checks the database, and makes `position` cover the cluster metadata, which also changes
-        without a request.
+        """Checks the database, and commits a new position unless one covers the cluster metadata.
+
+        The cluster metadata also changes without a request, and no position follows such a change.
         """
         mark = self.mark
         if not (await self.verify()).covers_cluster:
@@ -191,17 +202,18 @@ class RollbackDetector:
     async def cover_change(self, mark: int) -> None:
         """Returns once `position` covers everything that was committed since a mark."""
         await self._advances.answer(None)
-        # A successor can have every earlier position, and still lack the change.
+        # A server that has taken over can have every earlier position, and still lack the change.
         if self._store.was_replaced_since(mark):
             raise _replaced()
 
     async def try_covered_change(self, advance: Advance) -> bool:
-        """Commits a change together with its position, which saves a commit.
+        """Tries to commit a change and its position in one transaction, which saves a commit.
 
-        Returns False if it has changed nothing.
+        `advance` runs that transaction. Returns False if nothing was changed, as when another
+        position is being committed.
 
-        Behind a pooler it never tries, because a frozen service would keep its transaction open and
-        so hold up all other positions.
+        Behind a connection pooler, where `connections` is None, it never tries: a frozen service
+        would keep its transaction open, and so hold up all other positions.
         """
         if self._store.connections is None or self._writing.locked():
             return False
@@ -219,8 +231,11 @@ class RollbackDetector:
         return history
 
     async def problem(self) -> str:
-        """Why requests are refused, or were in the last minute; empty if none."""
-        foreign = self._foreign
+        """Returns why requests are refused; empty if they are not.
+
+        The cause is an outdated database, or a caller with a foreign position in the last minute.
+        """
+        foreign = self._last_foreign_call
         history = await self._reads.answer(foreign.position if foreign else None)
         if history.outdated:
             return history.problem
@@ -230,21 +245,28 @@ class RollbackDetector:
         return _FOREIGN.format(caller=foreign.caller) if is_recent else ""
 
     def _current(self) -> History | None:
-        """The last comparison, if it still holds.
+        """Returns the last history, or None if the database must be read again.
 
-        A rebuild through another replica may have ended an outdated state.
+        A history is stale once statements may have reached another server. An outdated one is never
+        reused, because a rebuild through another replica of this service may have ended that state.
         """
         history, connections = self._history, self._store.connections
         if history is None or history.outdated or connections is None:
             return None
         return history if history.connections == connections else None
 
-    def _is_known(self, seen: DatabasePosition, history: History) -> bool:
+    def _is_known_present(self, seen: DatabasePosition, history: History) -> bool:
+        """Returns whether `history`, or this process's own position, shows that the database has `seen`."""
         own = self.position
         is_own = own is not None and seen.writer == own.writer and seen.number <= own.number
         return is_own or history.contains(seen)
 
     async def _read(self, asked: Sequence[DatabasePosition | None]) -> list[History]:
+        """Compares the database with the callers' positions (`asked`) and with this process's position.
+
+        It marks the database as outdated if a position of its own cluster is missing. It caches the
+        resulting history, and returns it once for each caller in the batch.
+        """
         seen = {position for position in (*asked, self.position) if position is not None}
         writers = {position.writer for position in seen}
         history = await self._store.history(writers)
@@ -253,6 +275,7 @@ class RollbackDetector:
             for position in seen
             if position.cluster == history.cluster and not history.contains(position)
         ]
+        # A database that is already outdated is marked again only for a newer lost position.
         if lost and (history.newest is None or not history.outdated or max(lost) > history.newest):
             self._history = None
             await self._store.mark_outdated(max(lost))
@@ -263,9 +286,10 @@ class RollbackDetector:
         self.identity = identity_of(history.cluster, history.rebuilt_through)
         if not history.outdated:
             if self.position in seen and not history.contains(self.position):
-                # This is the database of another cluster. The callers' positions decide whether that is right.
+                # This process's position is foreign, so it has moved to another cluster's database.
+                # It starts afresh, and the callers' positions decide whether they are served.
                 self.position, self._writer = None, secrets.token_hex(8)
-            self._learn(history.newest)
+            self._remember_if_newer(history.newest)
         return [history] * len(asked)
 
     async def _advance(self, asked: Sequence[None]) -> list[None]:
@@ -275,18 +299,19 @@ class RollbackDetector:
         return list(asked)
 
     async def _commit(self, advance: Advance) -> bool:
+        """Commits a new position through `advance`, and returns whether one was committed."""
         async with self._writing:
             try:
                 position = await advance(self._writer, self.position)
             except BaseException:
-                # It may have committed. A writer must know its last number, or it could reach it
-                # again after a rollback.
+                # The position may have been committed, so continue as a new writer. A writer that
+                # does not know its last number could reach that number again after a rollback.
                 self._writer = secrets.token_hex(8)
                 raise
-            self._learn(position)
+            self._remember_if_newer(position)
         return position is not None
 
-    def _learn(self, position: DatabasePosition | None) -> None:
+    def _remember_if_newer(self, position: DatabasePosition | None) -> None:
         if position is not None and (self.position is None or position > self.position):
             self.position = position
 
@@ -298,8 +323,10 @@ def _replaced() -> RemoteStorageUnavailableError:
 
 
 def _refusal(message: str, *, is_used: bool = False) -> RemoteStorageUnavailableError:
-    """Builds DATABASE_OUTDATED as an unavailability, which every client already treats as a reason
-    to change nothing.
+    """Returns the DATABASE_OUTDATED error.
+
+    It is an unavailability error, which every client already treats as a reason to change nothing.
+    `is_used` tells the client the cause: the database is empty, while the store is in use.
     """
     metadata = {USED_STORE_KEY: "true"} if is_used else {}
     return RemoteStorageUnavailableError(

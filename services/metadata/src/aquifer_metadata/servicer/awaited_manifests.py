@@ -1,4 +1,9 @@
-"""Serves `AwaitedManifestService`, and makes the RPCs of rare changes wait for the bucket."""
+"""Serves `AwaitedManifestService`, and makes the RPCs of rare changes wait for the bucket.
+
+Such an RPC responds only once the bucket has a cluster manifest with its change, so that a rebuild
+would not undo it. Most wait only if their commit is *exposed*: the loss of the database's machine
+could undo it. Storage services take *turns* to write the manifests.
+"""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from typing import Any, Final
@@ -19,7 +24,7 @@ _REMOVE_OR_PROTECT: Final = frozenset(
         *("AlterConfigs", "UpdateTaskPauses", "AlterAccessControl", "DeleteOffsets", "DeleteLink"),
     }
 )
-"""These always wait, because a lost region takes a standby with it."""
+"""RPCs that wait even if a standby has their commit, because a lost region takes the standby too."""
 _ADD_TOPICS: Final = frozenset({"CreateTopics", "CreatePartitions"})
 _OTHER_CHANGES: Final = frozenset(
     {"AlterClientQuotas", "RemoveBroker", "ResetShareStates", "PutLink"}
@@ -43,6 +48,11 @@ class AwaitedManifestServicer(AwaitedManifestServiceServicer):
     async def ClaimManifestTurn(
         self, request: pb.ClaimManifestTurnRequest, context: object
     ) -> AsyncIterator[pb.ClaimManifestTurnResponse]:
+        """Yields one response if the caller gets the turn to write a manifest, and otherwise none.
+
+        The caller's `stored_sequences` first show whether the database is older than the bucket's
+        manifests.
+        """
         if request.stored_sequences:
             await self._recovery.require_exports(request.stored_sequences)
         if (cluster_id := await self._manifests.next_turn()) is not None:
@@ -56,8 +66,9 @@ class AwaitedManifestServicer(AwaitedManifestServiceServicer):
 
 
 class AwaitingGuard:
-    """Implements `CallGuard`. It withholds the response that another guard has passed until no
-    rebuild would undo the change.
+    """A `CallGuard` that withholds the response to a change until no rebuild would undo the change.
+
+    It wraps another guard, `inner`, which handles the call first.
     """
 
     def __init__(self, inner: CallGuard, manifests: AwaitedManifests) -> None:
@@ -74,18 +85,23 @@ class AwaitingGuard:
         return self._inner.stream(call, responses)
 
     async def _must_wait(self, name: str, request: Any, response: Any) -> bool:
+        """Returns whether the response of the RPC `name` must wait for a manifest."""
         if getattr(request, "validate_only", False):
             return False
         if name == "PutGroupState":
+            # Only a deletion waits, and version 0 deletes the group.
             return not request.version and await self._manifests.is_exposed()
         if name == "PromoteLink":
-            # A poll changes nothing until the topics are sealed, and they become writable only after a manifest.
+            # The caller polls this RPC. Nothing has changed until topics are sealed (`promoted`),
+            # and once they are writable (`done`), a manifest has been stored already.
             return (
                 bool(response.promoted) and not response.done and await self._manifests.is_exposed()
             )
         if name in _ADD_TOPICS:
-            # Applications that create their topics at every start must not fail in an outage of the store.
+            # A call that has added nothing does not wait, so that applications that create their
+            # topics at every start do not fail in an outage of the store.
             has_added = any(not result.error_reason for result in response.results)
+            # A request that gives a topic id may bring back an earlier topic.
             may_restore = name == "CreateTopics" and any(new.topic_id for new in request.topics)
             return has_added and (may_restore or await self._manifests.is_exposed())
         return name in _REMOVE_OR_PROTECT or (
@@ -94,6 +110,10 @@ class AwaitingGuard:
 
 
 def _time_to_wait_s(context: grpc.aio.ServicerContext[Any, Any]) -> float:
-    """Leaves time for the error, which tells the caller more than a missed deadline."""
+    """Returns how long a call may wait for a manifest.
+
+    The wait ends before the call's deadline, because the wait's error tells the caller more than a
+    missed deadline.
+    """
     remaining_s = context.time_remaining()
     return MAX_WAIT_S if remaining_s is None else min(MAX_WAIT_S, remaining_s - _RESPONSE_S)

@@ -1,4 +1,4 @@
-"""gRPC front end of `RecoveryStore`."""
+"""gRPC front end of `RecoveryStore`, which exports cluster manifests and rebuilds the database."""
 
 from collections.abc import AsyncIterator
 from dataclasses import asdict, replace
@@ -59,6 +59,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def RecordTrashedEnds(
         self, request: pb.RecordTrashedEndsRequest, context: object
     ) -> pb.RecordTrashedEndsResponse:
+        """Records where each partition's segments in the trash end, and how long they are kept."""
         _check_count(len(request.ends), "partitions")
         ends = [
             ports.TrashedEnd(
@@ -82,6 +83,10 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def AppendRebuiltSegments(
         self, request: pb.AppendRebuiltSegmentsRequest, context: object
     ) -> pb.AppendRebuiltSegmentsResponse:
+        """Records runs of segments that a rebuild has found, and returns which runs were recorded.
+
+        An empty run counts as one segment toward the request's limit.
+        """
         _check_count(sum(len(run.segments) or 1 for run in request.runs), "segments")
         runs = [list(map(segment_metadata_from_pb, run.segments)) for run in request.runs]
         for run in filter(None, runs):
@@ -97,6 +102,12 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def ExportManifest(
         self, request: pb.ExportManifestRequest, context: object
     ) -> AsyncIterator[pb.ExportManifestResponse]:
+        """Streams a new cluster manifest in parts, each with the export's summary fields.
+
+        If the stored manifest is current, or the new one is too large, it sends one message without
+        data. A caller that does not accept that message for a manifest that is too large, or that
+        cannot wait for several journal shards, gets an error instead.
+        """
         export = await self._store.export(
             request.cluster_id,
             request.stored_sequence,
@@ -119,6 +130,12 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def RestoreCluster(
         self, request_iterator: AsyncIterator[pb.RestoreClusterRequest], context: object
     ) -> pb.RestoreClusterResponse:
+        """Restores the cluster from a streamed manifest, and returns what was restored.
+
+        The first request has the options. Any request may carry a part of the manifest or a
+        converted topic's hand-over. With `first_topic`, the response has only one page of each
+        list.
+        """
         hand_overs: list[HandOver] = []
 
         async def parts() -> AsyncIterator[pb.RestoreClusterRequest]:
@@ -156,6 +173,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def RestoreJournal(
         self, request: pb.RestoreJournalRequest, context: object
     ) -> pb.RestoreJournalResponse:
+        """Stores one part of a rebuilt journal: logs, their chunks, and possibly the shards' heads."""
         check_topic_names(*(log.topic for log in request.logs))
         if not all(0 <= shard < MAX_SHARDS for shard in (request.shard, *request.other_heads)):
             raise InvalidRequestError(f"shards are numbered from 0 to {MAX_SHARDS - 1}")
@@ -205,6 +223,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def ReportLocalLogs(
         self, request: pb.ReportLocalLogsRequest, context: object
     ) -> pb.ReportLocalLogsResponse:
+        """Checks a starting broker's logs, and tells the broker whether it may start."""
         report = ports.LogReport(
             broker_id=request.broker_id,
             cluster_id=request.cluster_id,
@@ -216,6 +235,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def ReportLocalLogsInParts(
         self, request_iterator: AsyncIterator[pb.ReportLocalLogsInPartsRequest], context: object
     ) -> pb.ReportLocalLogsInPartsResponse:
+        """Joins a streamed report of a broker's logs, and handles it as `ReportLocalLogs` does."""
         whole, size_bytes = pb.ReportLocalLogsRequest(), 0
         async for request in request_iterator:
             size_bytes += request.ByteSize()
@@ -235,6 +255,10 @@ def _check_count(count: int, what: str) -> None:
 
 
 def _page(result: ports.RestoreResult, start: int) -> pb.RestoreClusterResponse:
+    """Returns a restore's result with each list cut to `_PAGE_TOPICS` entries from index `start`.
+
+    The response's `next_topic` is the start of the next page, or 0 after the last page.
+    """
     end = start + _PAGE_TOPICS
     page = replace(
         result,

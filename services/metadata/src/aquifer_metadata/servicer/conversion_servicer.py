@@ -1,4 +1,4 @@
-"""gRPC front end of `ConversionStore`."""
+"""gRPC front end of `ConversionStore`. A conversion turns a topic into a coordinated one."""
 
 from collections.abc import AsyncIterator, Callable
 
@@ -27,6 +27,10 @@ class ConversionServicer(ConversionServiceServicer):
     async def ReportConversions(
         self, request_iterator: AsyncIterator[pb.ReportConversionsRequest], context: object
     ) -> pb.ReportConversionsResponse:
+        """Records a leader's progress in converting its partitions, and calls `on_reported`.
+
+        The stream also carries the final log of each partition that is sealed and done.
+        """
         parts = [request async for request in request_iterator]
         if not parts:
             raise InvalidRequestError("the call has no request; send one with the broker's reports")
@@ -44,23 +48,24 @@ class ConversionServicer(ConversionServiceServicer):
     async def ListConversions(
         self, request: pb.ListConversionsRequest, context: object
     ) -> AsyncIterator[pb.ListConversionsResponse]:
+        """Streams each conversion's phase, what it waits for, and a finding if it is stuck."""
         topic_id = uuid_from_pb(request.topic_id, "topic_id") if request.topic_id else None
-        for now in await self._store.situations(topic_id):
-            stuck = finding(now)
+        for status in await self._store.situations(topic_id):
+            stuck_finding = finding(status)
             yield pb.ListConversionsResponse(
-                topic=now.topic.name,
-                phase=now.conversion.phase,
-                attempt=now.conversion.failures + 1,
+                topic=status.topic.name,
+                phase=status.conversion.phase,
+                attempt=status.conversion.failures + 1,
                 pending=[
                     pb.PendingConversionStep(
-                        partition=waiting.partition,
-                        reason=waiting.reason,
-                        text=waiting.text,
-                        for_ms=waiting.for_ms,
+                        partition=step.partition,
+                        reason=step.reason,
+                        text=step.text,
+                        for_ms=step.for_ms,
                     )
-                    for waiting in pending(now)
+                    for step in pending(status)
                 ],
-                finding=None if stuck is None else finding_to_pb(stuck),
+                finding=None if stuck_finding is None else finding_to_pb(stuck_finding),
             )
 
 
@@ -81,6 +86,7 @@ def _report(message: pb.ConversionReport) -> Report:
 
 
 def _check_log(report: Report, log: StoredLog | None) -> None:
+    """Requires the log of a partition that is sealed and done; it must end at the target offset."""
     is_final = is_sealed({CONVERSION: report.conversion}) and not report.waits_for
     if is_final and (log is None or log.end_offset != report.target_offset):
         raise InvalidRequestError(

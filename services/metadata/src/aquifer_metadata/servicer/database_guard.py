@@ -1,5 +1,13 @@
-"""Checks around every RPC that the database has lost no commits and that the caller is new enough,
-and returns its position to the caller.
+"""Checks around every RPC that the database has lost no commits, and that the caller is new enough.
+
+A *position* is a point in the database's history. A caller sends the newest position that it has
+seen, and gets a new one with the response. A database that lacks such a position is *outdated*. To
+*cover* a change is to commit a new position after it; to cover a read is to check that the database
+is still not outdated. A call is *admitted* if the check before its handler passes. The calls of a
+recovery are served even if it fails.
+
+The *identity* names the cluster and its last rebuild. A *viewer* is a caller with a read-only role,
+such as a read replica.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -83,16 +91,22 @@ class DatabaseGuard:
         self._levels = levels
 
     async def unary[T](self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
+        """Runs a unary call between two checks of the database.
+
+        The response's trailers carry the identity and, unless the database is outdated, its
+        position.
+        """
         if call.name in _UNGUARDED:
             return await handle()
         detector, is_admitted = self._detector, await self._admit(call)
-        mark = detector.mark
+        mark = detector.mark  # Lets `cover_change` notice a failover during the handler.
         try:
             response = await handle()
         except AquiferError as error:
             if is_admitted:
                 await self._cover_error(call, error)
             raise
+        # Read the identity anew if a recovery asks for it, or if the call may have changed it.
         asks_identity = call.name == "DescribeClocks" and RECOVERY_HEADER in call.headers()
         if asks_identity or call.name in _CHANGE_HISTORY:
             await detector.refresh()
@@ -105,6 +119,11 @@ class DatabaseGuard:
         return response
 
     async def stream[T](self, call: GuardedCall, responses: AsyncGenerator[T]) -> AsyncGenerator[T]:
+        """Yields a streaming call's responses, and checks the database before each and after the last.
+
+        The responses of watches get the identity, and those of the cluster watch the position too.
+        A recovery's call on an outdated database is passed through unchecked.
+        """
         async with aclosing(responses):
             if not await self._admit(call):
                 async for response in responses:
@@ -124,10 +143,15 @@ class DatabaseGuard:
             except AquiferError as error:
                 await self._cover_error(call, error)
                 raise
-        # The end of a listing says that there is nothing more.
+        # The end of a listing is information too: it says that the database has nothing more.
         await _is_trusted(call, self._detector.cover_read())
 
     async def _admit(self, call: GuardedCall) -> bool:
+        """Checks a caller's identity, cluster level and position before its call is handled.
+
+        Returns True if the database is trusted, and False if it is outdated but the call is part of
+        a recovery. Raises if the call is refused.
+        """
         headers = call.headers()
         await self._detector.require_identity(headers.get(IDENTITY_HEADER, ""))
         if self._levels and call.name in _TAKE_UP_WORK and not call.is_viewer:
@@ -135,6 +159,7 @@ class DatabaseGuard:
             if supported is not None:
                 check_level("this process", supported, self._levels.level)
         seen = DatabasePosition.parse(headers.get(POSITION_HEADER, ""))
+        # A viewer may change nothing, so its position must not mark the database as outdated.
         if seen is not None and call.is_viewer:
             if call.name in _FOLLOWED_BY_REPLICAS:
                 await self._detector.require_position(seen)
@@ -143,8 +168,10 @@ class DatabaseGuard:
         return await _is_trusted(call, self._detector.admit(seen, caller))
 
     async def _cover_error(self, call: GuardedCall, error: AquiferError) -> None:
-        """Checks the database after a failed call too, because an error such as NOT_FOUND also
-        describes its contents.
+        """Checks the database after a failed call.
+
+        An error such as NOT_FOUND describes the database's contents as a response does. If the call
+        itself may have marked the database as outdated, the detector reads that state at once.
         """
         if call.name in _MAY_MARK_OUTDATED:
             await self._detector.refresh()
@@ -153,9 +180,11 @@ class DatabaseGuard:
 
 
 async def _is_trusted(call: GuardedCall, check: Awaitable[None]) -> bool:
-    """Runs a check, and returns False if it fails but the call is part of a recovery and is served anyway.
+    """Awaits a check of the database, and returns True if it passes.
 
-    Such a call gets no position, so that its caller keeps the evidence of the loss.
+    If the database is outdated and the call is part of a recovery, it returns False, and the call
+    is served anyway. Such a call gets no position, so that its caller keeps the evidence of the
+    loss. Any other failure is raised.
     """
     try:
         await check

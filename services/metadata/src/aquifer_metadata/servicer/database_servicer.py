@@ -40,6 +40,7 @@ class DatabaseServicer(DatabaseServiceServicer):
     async def DescribeDatabase(
         self, request: pb.DescribeDatabaseRequest, context: object
     ) -> pb.DescribeDatabaseResponse:
+        """Reports why requests or watches are refused, and whether commits survive a failover."""
         durability = await self._durability()
         return pb.DescribeDatabaseResponse(
             error=await self._detector.problem(),
@@ -60,6 +61,7 @@ class DatabaseServicer(DatabaseServiceServicer):
 
 
 def _restored(topic: pb.RestoredKafkaTopic) -> RestoredTopic:
+    """Validates and converts an Apache Kafka topic that was restored from the trash."""
     check_topic_name(topic.name)
     return RestoredTopic(
         uuid_from_pb(topic.topic_id, "topic_id"),

@@ -20,12 +20,12 @@ class GroupLagStore(Protocol):
     async def summarize(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
     ) -> LagSummary:
-        """The `limit` largest lags in those of the partitions that the broker leads."""
+        """Returns the `limit` largest group lags in the partitions of `ends` that the broker leads."""
 
     async def consumed_topics(
         self, kind: LagKind, topic_ids: Sequence[KafkaUuid]
     ) -> list[KafkaUuid]:
-        """Those of the topics in which some group has a position."""
+        """Returns the topics among `topic_ids` in which some group has a position."""
 
 
 class GroupLagServicer(GroupLagServiceServicer):
@@ -37,6 +37,7 @@ class GroupLagServicer(GroupLagServiceServicer):
     async def SummarizeGroupLag(
         self, request: pb.SummarizeGroupLagRequest, context: object
     ) -> pb.SummarizeGroupLagResponse:
+        """Returns the largest group lags behind a broker's end offsets, and the sum of the other lags."""
         if request.kind not in _KINDS or request.limit < 1:
             raise InvalidRequestError("a kind and a positive limit are required")
         ends = {
@@ -51,7 +52,7 @@ class GroupLagServicer(GroupLagServiceServicer):
             pb.GroupLag(group_id=entry.group_id, topic_id=str(entry.topic_id), lag=entry.lag)
             for entry in summary.largest
         ]
-        # With very long group ids, not all of them fit a message.
+        # With very long group ids, not all lags fit one message. The rest count as `other_lag`.
         listed, other_lag = next(pages(lags)), summary.other_lag
         if left_out := lags[len(listed) :]:
             other_lag = (other_lag or 0) + sum(entry.lag for entry in left_out)

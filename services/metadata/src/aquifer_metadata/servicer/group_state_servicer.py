@@ -79,6 +79,7 @@ class GroupStateServicer(GroupStateServiceServicer):
     async def ClaimShareState(
         self, request: pb.ClaimShareStateRequest, context: object
     ) -> pb.ClaimShareStateResponse:
+        """Claims a share group's state in one partition for its leader, and returns that state."""
         topic_id = KafkaUuid.parse(request.topic_id)
         state = await self._store.claim_share(
             request.group_id, topic_id, request.partition, request.leader_epoch, request.token
@@ -88,6 +89,11 @@ class GroupStateServicer(GroupStateServiceServicer):
     async def WriteShareState(
         self, request: pb.WriteShareStateRequest, context: object
     ) -> pb.WriteShareStateResponse:
+        """Stores a share group's state in one partition.
+
+        The first write under a claim may hold the group's first position, so it waits until no
+        rebuild would undo it.
+        """
         state = share_state_from_pb(request.state)
         await self._store.write_share(request.group_id, state, request.token, request.sequence)
         if request.is_first:

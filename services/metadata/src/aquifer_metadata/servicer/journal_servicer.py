@@ -1,4 +1,8 @@
-"""gRPC adapter of JournalService."""
+"""gRPC adapter of JournalService, through which batch coordinators store their journal.
+
+A coordinator holds a lease on each shard that it owns. It appends *rounds* of journal entries after
+the shard's *head*, its last round, and stores *checkpoints* of the shard's logs.
+"""
 
 import math
 from collections.abc import AsyncIterator
@@ -43,6 +47,7 @@ class JournalServicer(JournalServiceServicer):
     async def ClaimShards(
         self, request: pb.ClaimShardsRequest, context: object
     ) -> pb.ClaimShardsResponse:
+        """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner."""
         if not (request.owner and request.address):
             raise InvalidRequestError("a claim needs an owner and an address")
         texts = (request.owner, request.address, request.problem, request.impediment)
@@ -60,6 +65,10 @@ class JournalServicer(JournalServiceServicer):
     async def AppendRound(
         self, request: pb.AppendRoundRequest, context: object
     ) -> pb.AppendRoundResponse:
+        """Appends one round after the head `previous`.
+
+        The response says whether the round is known to survive the loss of the database's machine.
+        """
         previous = Head(request.previous.sequence, request.previous.hash)
         lease = lease_from_pb(request.lease)
         is_protected = await self._store.append(lease, previous, _one_round(request.round))
@@ -87,6 +96,12 @@ class JournalServicer(JournalServiceServicer):
     async def ListCoordinatedLogs(
         self, request: pb.ListCoordinatedLogsRequest, context: object
     ) -> AsyncIterator[pb.ListCoordinatedLogsResponse]:
+        """Streams the stored state of a shard's logs, in pages.
+
+        A positive `quiet_ms` replaces the requested keys: it selects logs that have producers, none
+        of which was stored in that time. Those logs are *brief*, as are all with `brief`: stubs
+        replace their large producer snapshots.
+        """
         store, keys = self._store, set(keys_from_pb(request.keys))
         if request.quiet_ms > 0:
             keys = set(await store.quiet_logs(request.shard, request.quiet_ms))
@@ -106,21 +121,27 @@ class JournalServicer(JournalServiceServicer):
     async def PutCheckpoint(
         self, request_iterator: AsyncIterator[pb.PutCheckpointRequest], context: object
     ) -> pb.PutCheckpointResponse:
-        parts: list[pb.CoordinatedLog] = []
-        packed = CheckpointUnpacker()
+        """Collects a checkpoint from a stream of messages, and stores it if it is complete.
+
+        Logs and chunks arrive as protobuf messages or in a packed encoding, in which an *amended*
+        log has only the producers that changed. The last message has the lease, the round and the
+        number of items that were sent.
+        """
+        log_messages: list[pb.CoordinatedLog] = []
+        unpacker = CheckpointUnpacker()
         last, size_bytes = None, 0
         async for last in request_iterator:
             CHECKPOINT.check(size_bytes := size_bytes + last.ByteSize())
-            parts += last.logs
-            packed.chunks += map(chunk_from_pb, last.chunks)
-            packed.add(last.packed)
+            log_messages += last.logs
+            unpacker.chunks += map(chunk_from_pb, last.chunks)
+            unpacker.add(last.packed)
         logs, amended, chunks = (
-            packed.logs + logs_from_pb(parts),
-            packed.amended,
-            packed.chunks,
+            unpacker.logs + logs_from_pb(log_messages),
+            unpacker.amended,
+            unpacker.chunks,
         )
-        items = len(logs) + len(amended) + len(chunks)
-        if last is None or last.items != items or not packed.is_complete:
+        item_count = len(logs) + len(amended) + len(chunks)
+        if last is None or last.items != item_count or not unpacker.is_complete:
             raise InvalidRequestError("the checkpoint is incomplete; send all its logs and chunks")
         checkpoint = Checkpoint(
             sequence=last.sequence, floor=last.floor, logs=logs, chunks=chunks, amended=amended
@@ -131,6 +152,7 @@ class JournalServicer(JournalServiceServicer):
     async def DescribeEpochUse(
         self, request: pb.DescribeEpochUseRequest, context: object
     ) -> pb.DescribeEpochUseResponse:
+        """Returns the WAL floor and the ranges of WAL epochs that the journal still needs."""
         shard = request.shard if request.HasField("shard") else None
         if (use := await self._store.epoch_use(shard)) is None:
             return pb.DescribeEpochUseResponse()
@@ -139,6 +161,7 @@ class JournalServicer(JournalServiceServicer):
 
 
 def _shard_claim(message: pb.ShardClaim) -> ShardClaim:
+    """Validates and converts a coordinator's wanted shards and its reports on their load."""
     JOURNAL_SHARDS.check(max(len(message.wanted), len(message.reports)))
     for report in message.reports.values():
         COORDINATOR_TEXT.check(len(report.problem))
@@ -148,6 +171,7 @@ def _shard_claim(message: pb.ShardClaim) -> ShardClaim:
 
 
 def _one_round(data: bytes) -> Round:
+    """Decodes exactly one journal round, or raises `InvalidRequestError`."""
     try:
         rounds = decode_rounds(data)
     except CorruptDataError as error:

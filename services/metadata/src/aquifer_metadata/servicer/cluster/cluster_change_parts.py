@@ -1,4 +1,10 @@
-"""Changes of the cluster as messages of bounded size."""
+"""Converts a change of the cluster, a snapshot or a delta, to watch messages of bounded size.
+
+A change is sent as *parts*, and each part but the last has `continues` set. A part holds whole
+*items*: a broker, one broker's configs, a batch of deleted topic ids, or a *piece* of a topic with
+some of its partitions. An item that is too large for a part can be sent as *fragments*: slices of
+its encoding, which the caller joins. A *partial* topic has only the partitions that have changed.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict
@@ -28,12 +34,12 @@ def partial_topic_to_pb(topic_id: KafkaUuid, changed: Iterable[PartitionInfo]) -
 def change_to_pb(
     value: ClusterUpdate, topics: Iterable[pb.Topic] | None = None
 ) -> pb.WatchClusterMetadataResponse:
-    """A change as one message, whatever its size, for callers that do not accept parts.
+    """Returns a change as one message, whatever its size, for callers that do not accept parts.
 
-    `topics` are its whole and partial topics, if they are converted already.
+    `topics` are the change's whole and partial topics, if they are converted already.
     """
     whole = _first_part(value)
-    if whole.WhichOneof("change"):
+    if whole.WhichOneof("change"):  # A heartbeat has neither a snapshot nor a delta.
         content = _content_of(whole)
         content.brokers.extend(map(broker_to_pb, value.brokers))
         content.topics.extend(_topics(value) if topics is None else topics)
@@ -52,25 +58,31 @@ def change_parts(
     fragments: bool = False,
     topics: Iterable[pb.Topic] | None = None,
 ) -> Iterator[pb.WatchClusterMetadataResponse]:
-    """Splits a change into parts; `topics` is as for `change_to_pb`.
+    """Yields a change as parts of about `part_bytes` each.
 
-    The configs of one resource are never spread over parts, because callers do not merge them. With
-    `fragments`, a part that they make too large is sent as slices of its encoding.
+    The configs of one resource are never spread over parts, because callers do not merge them.
+
+    Args:
+        value: The change.
+        part_bytes: The size of a part, unless one item alone is larger.
+        piece_partitions: The most partitions in one piece of a topic.
+        fragments: Whether an item that is larger than a part is sent as fragments.
+        topics: The change's whole and partial topics, if they are converted already.
     """
     part = _first_part(value)
-    kind = pb.ClusterSnapshot if value.is_snapshot else pb.ClusterDelta
+    content_type = pb.ClusterSnapshot if value.is_snapshot else pb.ClusterDelta
     size_bytes = 0
     topics = _topics(value) if topics is None else topics
     for fields in _items(value, topics, part_bytes, piece_partitions):
-        item = kind(**fields)
+        item = content_type(**fields)
         item_bytes = item.ByteSize()
-        # Brokers stay readable, for the authorizer to redact them.
-        is_sliced = fragments and item_bytes > part_bytes and not item.brokers
-        if is_sliced or (size_bytes and size_bytes + item_bytes > part_bytes):
+        # A broker is never fragmented, because the authorizer must read it to redact it.
+        needs_fragments = fragments and item_bytes > part_bytes and not item.brokers
+        if needs_fragments or (size_bytes and size_bytes + item_bytes > part_bytes):
             part.continues = True
             yield part
             part, size_bytes = _next_part(value), 0
-        if is_sliced:
+        if needs_fragments:
             yield from _fragments(value, item, part_bytes)
         else:
             _add(part, item)
@@ -100,7 +112,11 @@ def _items(
 
 
 def _pieces(whole: pb.Topic, part_bytes: int, max_partitions: int) -> Iterator[pb.Topic]:
-    """Splits a large topic into pieces with the same id. Only the first has the configs and gaps."""
+    """Yields a topic whole, or in pieces with the same id if it is large.
+
+    The first piece then has every field but the partitions, such as the configs and gaps. The later
+    pieces have the partitions.
+    """
     if len(whole.partitions) <= max_partitions and whole.ByteSize() <= part_bytes:
         yield whole
         return
@@ -108,6 +124,7 @@ def _pieces(whole: pb.Topic, part_bytes: int, max_partitions: int) -> Iterator[p
         **{key.name: value for key, value in whole.ListFields() if key.name != "partitions"}
     )
     largest_bytes = max((partition.ByteSize() for partition in whole.partitions), default=0)
+    # A piece must fit a part even if each of its partitions is as large as the largest.
     max_partitions = max(1, min(max_partitions, part_bytes // (largest_bytes + 1)))
     for first in range(0, len(whole.partitions), max_partitions):
         partitions = whole.partitions[first : first + max_partitions]
@@ -117,6 +134,7 @@ def _pieces(whole: pb.Topic, part_bytes: int, max_partitions: int) -> Iterator[p
 def _fragments(
     value: ClusterUpdate, item: _Content, part_bytes: int
 ) -> Iterator[pb.WatchClusterMetadataResponse]:
+    """Encodes a part with only this item, and yields the encoding in slices of `part_bytes`."""
     part = _next_part(value)
     _add(part, item)
     encoded = part.SerializeToString()
@@ -127,6 +145,7 @@ def _fragments(
 
 
 def _add(part: pb.WatchClusterMetadataResponse, item: _Content) -> None:
+    """Adds an item to a part. A further piece of the part's last topic extends that topic."""
     content: Any = _content_of(part)
     if item.topics and content.topics and content.topics[-1].topic_id == item.topics[0].topic_id:
         content.topics[-1].partitions.extend(item.topics[0].partitions)
@@ -135,7 +154,10 @@ def _add(part: pb.WatchClusterMetadataResponse, item: _Content) -> None:
 
 
 def _first_part(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
-    """A heartbeat, or a change without its lists."""
+    """Returns a change's first part, with the fields that are sent only once, and no items yet.
+
+    A change that has nothing but a version is a heartbeat, and gets neither a snapshot nor a delta.
+    """
     if value == ClusterUpdate(version=value.version):
         return pb.WatchClusterMetadataResponse(version=value.version)
     part = _next_part(value)
@@ -143,7 +165,7 @@ def _first_part(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
     _content_of(part).defaults.extend(
         pb.ClusterDefault(**asdict(default)) for default in value.defaults
     )
-    if value.wal_floor >= 0:
+    if value.wal_floor >= 0:  # The field stays unset if the change has no floor.
         part.wal_floor = value.wal_floor
     if value.is_snapshot:
         part.snapshot.cluster_id = value.cluster_id or ""

@@ -1,4 +1,10 @@
-"""gRPC servicer of ClusterMetadataService."""
+"""gRPC servicer of ClusterMetadataService: brokers, topics, configs, partitions and group offsets.
+
+The module `stored` has the limits on what a request may store, and their `check` methods raise if a
+count is too high. `fit_results` and `fit_configs` trim a response to gRPC's message size. A paged
+listing reads one row more than a page (`rows_to_read`), from which `first_page` tells whether more
+follow.
+"""
 
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass, replace
@@ -55,7 +61,7 @@ class ClusterStores:
 
 
 class ClusterMetadataServicer(ClusterMetadataServiceServicer):
-    """Serves the cluster's state."""
+    """Serves the cluster's state from its stores. `level` returns the current cluster level."""
 
     def __init__(self, stores: ClusterStores, level: Callable[[], int]) -> None:
         self._stores = stores
@@ -70,8 +76,9 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ClaimBrokerId(
         self, request: pb.ClaimBrokerIdRequest, context: object
     ) -> pb.ClaimBrokerIdResponse:
+        """Reserves a broker id for a starting process, and returns for how long."""
         _check_broker_id(request.broker_id)
-        uuid_from_pb(request.incarnation, "incarnation")
+        uuid_from_pb(request.incarnation, "incarnation")  # Only validates.
         claim = BrokerClaim(
             broker_id=request.broker_id,
             incarnation=request.incarnation,
@@ -187,13 +194,22 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
             [config_change_from_pb(change) for change in request.changes],
             validate_only=request.validate_only,
         )
-        return fit_configs(pb.AlterConfigsResponse(version=version), _shown(resource, configs))
+        return fit_configs(
+            pb.AlterConfigsResponse(version=version), _visible_configs(resource, configs)
+        )
 
     async def DescribeConfigs(
         self, request: pb.DescribeConfigsRequest, context: object
     ) -> pb.DescribeConfigsResponse:
+        """Returns the explicitly set configs of a topic or a broker, and the related defaults.
+
+        For a registered broker, the defaults are the topic defaults in its file. For the empty
+        name, which stands for all brokers, they are the cluster's default partition count and
+        replication factor. Configs that do not fit the response are left out only if the caller
+        accepts omissions.
+        """
         resource = _config_resource(request.resource_type, request.resource_name)
-        configs = _shown(resource, await self._stores.configs.describe(resource))
+        configs = _visible_configs(resource, await self._stores.configs.describe(resource))
         defaults = await (
             self._stores.configs.topic_defaults(resource)
             if resource.name
@@ -230,6 +246,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def GiveUpReplicas(
         self, request: pb.GiveUpReplicasRequest, context: object
     ) -> pb.GiveUpReplicasResponse:
+        """Stops waiting for the logs that a broker lacks, and returns the partitions that waited."""
         stored.CHANGED_PARTITIONS.check(len(request.partitions))
         given_up = await self._stores.partitions.give_up_replicas(
             request.broker_id, uuid_from_pb(request.topic_id, "topic_id"), request.partitions
@@ -239,6 +256,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ElectLeaders(
         self, request: pb.ElectLeadersRequest, context: object
     ) -> pb.ElectLeadersResponse:
+        """Holds leader elections. Only with `per_partition` does the response have each result."""
         cluster_requests.check_named(request.partitions)
         results, version = await self._stores.partitions.elect_leaders(
             topic_partitions_from_pb(request.partitions),
@@ -254,10 +272,14 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ReassignPartitions(
         self, request: pb.ReassignPartitionsRequest, context: object
     ) -> pb.ReassignPartitionsResponse:
+        """Starts, replaces or cancels reassignments.
+
+        Only with `per_partition` does the response have each result.
+        """
         cluster_requests.check_named(request.reassignments)
         results, version = await self._stores.partitions.reassign(
             [
-                (_reassigned(reassignment), tuple(reassignment.replicas))
+                (_partition_to_reassign(reassignment), tuple(reassignment.replicas))
                 for reassignment in request.reassignments
             ],
             per_partition=request.per_partition,
@@ -318,6 +340,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ListDueOffsets(
         self, request: pb.ListDueOffsetsRequest, context: object
     ) -> pb.ListDueOffsetsResponse:
+        """Returns a page of the group offsets that `ExpireOffsets` could change."""
         due = await self._stores.groups.due(
             request.expiry_time_ms,
             request.retention_ms,
@@ -369,7 +392,7 @@ def _valid_broker(message: pb.Broker) -> BrokerInfo:
     return broker_from_pb(message)
 
 
-def _shown(resource: ConfigResource, configs: Mapping[str, str]) -> Mapping[str, str]:
+def _visible_configs(resource: ConfigResource, configs: Mapping[str, str]) -> Mapping[str, str]:
     return operator_configs(configs) if resource.type is ConfigResourceType.TOPIC else configs
 
 
@@ -382,7 +405,8 @@ def _config_resource(kind: int, name: str) -> ConfigResource:
     raise InvalidRequestError(f"resource_type has the unknown value {kind}")
 
 
-def _reassigned(message: pb.PartitionReassignment) -> TopicPartition:
+def _partition_to_reassign(message: pb.PartitionReassignment) -> TopicPartition:
+    """Returns the partition that a reassignment names, which may be of a topic in the trash."""
     if not message.hidden_topic_id:
         return TopicPartition(topic=message.topic, partition=message.partition)
     topic_id = uuid_from_pb(message.hidden_topic_id, "hidden_topic_id")

@@ -1,4 +1,7 @@
-"""Checks the size of ClusterMetadataService requests before they are converted."""
+"""Checks the size of ClusterMetadataService requests before they are converted.
+
+The module `stored` has the limits, whose `check` methods raise `InvalidRequestError`.
+"""
 
 from collections.abc import Iterable, Sequence
 
@@ -30,7 +33,11 @@ def check_registration(request: pb.RegisterBrokerRequest) -> None:
 def check_assigned(
     topics: Sequence[pb.NewTopic] | Sequence[pb.NewPartitions], max_partitions: int
 ) -> None:
-    """Raises `InvalidRequestError` for too many topics or assignments; `max_partitions` partitions may be created."""
+    """Raises `InvalidRequestError` for too many topics, or too many manually assigned partitions.
+
+    The limit on assignments follows from `max_partitions`, the most partitions that a topic may
+    have.
+    """
     stored.TOPICS_PER_REQUEST.check(len(topics))
     stored.new_partitions_bound(max_partitions).check(
         sum(len(topic.assignments) for topic in topics)

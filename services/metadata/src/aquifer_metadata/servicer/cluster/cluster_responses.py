@@ -22,7 +22,11 @@ topics and partitions.
 def fit_configs[Configs: (pb.AlterConfigsResponse, pb.DescribeConfigsResponse)](
     response: Configs, configs: Mapping[str, str]
 ) -> Configs:
-    """Adds the configs to a response; only the smallest if all do not fit."""
+    """Adds the configs to a response, and returns the response.
+
+    If they do not all fit a message, it keeps the smallest ones, up to `_KEPT_CONFIG_BYTES`, and
+    counts the rest in `omitted_configs`.
+    """
     response.configs.update(configs)
     if response.ByteSize() <= MESSAGE_BYTES:
         return response
@@ -45,8 +49,12 @@ def fit_results[
     | pb.ElectLeadersResponse
     | pb.ReassignPartitionsResponse
 ](response: Results) -> Results:
-    """Shortens error texts and then omits the new states, as far as needed. Every outcome stays."""
-    for step, error_bytes in enumerate(_ERROR_BYTES):
+    """Shrinks a response until it fits a message, and returns it. Every result keeps its outcome.
+
+    Each round cuts the error texts further. From the second round on, the results also lose the new
+    state of their topic or partition.
+    """
+    for earlier_rounds, error_bytes in enumerate(_ERROR_BYTES):
         if response.ByteSize() <= MESSAGE_BYTES:
             break
         for result in response.results:
@@ -54,9 +62,9 @@ def fit_results[
             if isinstance(result, pb.TopicResult):
                 # Only an illegal name is longer.
                 result.name = _cut(result.name, _TOPIC_NAME_BYTES)
-                if step:
+                if earlier_rounds:
                     result.ClearField("topic")
-            elif step:
+            elif earlier_rounds:
                 result.ClearField("partition")
     return response
 

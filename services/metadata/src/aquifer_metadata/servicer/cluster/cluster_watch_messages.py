@@ -60,7 +60,11 @@ class ClusterWatchMessages:
     async def stream(
         self, request: pb.WatchClusterMetadataRequest
     ) -> AsyncGenerator[pb.WatchClusterMetadataResponse]:
-        """The responses to a request, without end. Each is the caller's own, and may be changed."""
+        """Yields the responses to a watch request, without end. The caller may modify each response.
+
+        While the next change takes long to load, a watcher that accepts partial changes gets an
+        empty part every `_LOADING_S`, so that it does not restart its watch.
+        """
         accepts_partial = request.accepts_parts and request.accepts_partial
         changes = self._watch.changes(request.from_version, accepts_partial=accepts_partial)
 
@@ -76,7 +80,7 @@ class ClusterWatchMessages:
                         if accepts_partial and not loading.done():
                             yield pb.WatchClusterMetadataResponse(continues=True)
                 finally:
-                    if loading.cancel():
+                    if loading.cancel():  # It was still running, so wait until it has stopped.
                         await asyncio.gather(loading, return_exceptions=True)
                 for message in loading.result():
                     yield pb.WatchClusterMetadataResponse.FromString(message)
@@ -84,6 +88,10 @@ class ClusterWatchMessages:
     async def _encoded(
         self, change: ClusterUpdate, request: pb.WatchClusterMetadataRequest
     ) -> list[bytes]:
+        """Returns a change's encoded messages in the form that the watcher accepts.
+
+        The first watcher of each form encodes them, and the others reuse the result.
+        """
         encodings = self._changes.of(change)
         form = request.accepts_parts, request.accepts_fragments, request.accepts_hidden
         async with encodings.lock:
@@ -98,10 +106,20 @@ class ClusterWatchMessages:
         accepts_fragments: bool,
         accepts_hidden: bool,
     ) -> list[bytes]:
+        """Encodes a change as the messages for one kind of watcher.
+
+        The work runs in time slices, so that a large change does not block the event loop.
+
+        Args:
+            change: The snapshot or delta.
+            accepts_parts: The change may be split over several messages.
+            accepts_fragments: An item that is too large for a message may be sent in slices.
+            accepts_hidden: The watcher also gets the topics in the trash, and the trash's rules.
+        """
         slices = TimeSlices()
-        known = change.hosted_topics if accepts_hidden else change.topics
-        encoded = await slices.map(self._topics.of, known)
-        topics = await slices.map(pb.Topic.FromString, encoded)
+        visible_topics = change.hosted_topics if accepts_hidden else change.topics
+        encoded_topics = await slices.map(self._topics.of, visible_topics)
+        topics = await slices.map(pb.Topic.FromString, encoded_topics)
         topics += await slices.map(
             lambda changed: partial_topic_to_pb(*changed), change.changed_partitions.items()
         )

@@ -13,7 +13,10 @@ _URGENT: Final = frozenset(
 
 
 class IntakeGuard:
-    """Implements `CallGuard`. While the loop is busy, other calls take turns by their callers."""
+    """A `CallGuard` that queues all but the urgent calls while the event loop is busy.
+
+    The queued calls take turns by caller, so that no caller crowds out the others.
+    """
 
     def __init__(self, inner: CallGuard, intake: Intake) -> None:
         self._inner = inner

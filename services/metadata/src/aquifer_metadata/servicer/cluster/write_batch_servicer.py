@@ -25,7 +25,10 @@ _MUST_WAIT: Final = pb.WriteResult(must_wait=True)
 
 
 class WriteBatchServicer(WriteBatchServiceServicer):
-    """Runs the writes of a call concurrently, so that the stores can gather them."""
+    """Runs the writes of a call concurrently, so that the stores can combine their statements.
+
+    `intake` limits how much work starts in each iteration of the event loop.
+    """
 
     def __init__(
         self,
@@ -42,13 +45,17 @@ class WriteBatchServicer(WriteBatchServiceServicer):
     async def WriteBatch(
         self, request: pb.WriteBatchRequest, context: object
     ) -> pb.WriteBatchResponse:
+        """Runs a batch of writes, and returns a result or an error for each, in order.
+
+        Only an outage fails the whole call.
+        """
         BATCHED_WRITES.check(len(request.writes))
         writes: list[asyncio.Task[pb.WriteResult]] = []
         try:
             for write in request.writes:
                 if not self._intake.has_time():
                     await self._intake.wait(id(request))
-                # Started at once, it counts toward the time slice.
+                # The task starts eagerly, so that its work counts toward the intake's time slice.
                 writing = self._write(write, context, may_wait=request.may_wait)
                 writes.append(asyncio.create_task(writing, eager_start=True))
         except asyncio.CancelledError:
@@ -57,8 +64,9 @@ class WriteBatchServicer(WriteBatchServiceServicer):
             await asyncio.gather(*writes, return_exceptions=True)
             raise
         outcomes = await asyncio.gather(*writes, return_exceptions=True)
-        # The caller retries an outage with another replica, as it would a single RPC. No replica
-        # gets a manifest sooner.
+        # An outage fails the call, so that the caller retries with another replica of this service,
+        # as it would for a single RPC. A late manifest is the exception, because no other replica
+        # would get it sooner.
         for outcome in outcomes:
             if (
                 isinstance(outcome, UnavailableError)
@@ -68,6 +76,11 @@ class WriteBatchServicer(WriteBatchServiceServicer):
         return pb.WriteBatchResponse(results=map(_result, outcomes))
 
     async def _write(self, write: pb.Write, context: object, *, may_wait: bool) -> pb.WriteResult:
+        """Runs one write of a batch, and returns its result.
+
+        Some writes must wait for a manifest in the bucket. Without `may_wait`, they get the result
+        `_MUST_WAIT`, and the caller repeats them in a batch that may wait.
+        """
         match write.WhichOneof("request"):
             case "commit_offsets":
                 commit = write.commit_offsets
@@ -75,10 +88,12 @@ class WriteBatchServicer(WriteBatchServiceServicer):
                 is_done = await self._offsets.commit(
                     commit.group_id, offsets, coordination_from_pb(commit), may_wait=may_wait
                 )
+            # Version 0 deletes the group, which needs its own RPC.
             case "put_group_state" if write.put_group_state.version:
                 await self._groups.PutGroupState(write.put_group_state, context)
                 is_done = True
             case "write_share_state":
+                # The first write under a claim waits for a manifest.
                 if is_done := may_wait or not write.write_share_state.is_first:
                     await self._groups.WriteShareState(write.write_share_state, context)
             case _:
@@ -86,6 +101,11 @@ class WriteBatchServicer(WriteBatchServiceServicer):
         return _STORED if is_done else _MUST_WAIT
 
     async def _write_transaction(self, write: pb.Write, context: object) -> pb.WriteResult:
+        """Runs a write of the transaction service, and refuses any other kind of write.
+
+        An acquired transaction that is too large for a batch's response is left out, and the result
+        says `is_too_large`.
+        """
         transactions = self._transactions
         match write.WhichOneof("request"):
             case "put_transaction":
