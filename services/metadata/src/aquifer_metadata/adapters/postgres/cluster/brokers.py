@@ -1,4 +1,11 @@
-"""Broker registration, leases and the resulting leadership changes."""
+"""Stores brokers' registrations and leases, and applies the leadership changes that they cause.
+
+A starting process first *claims* its broker id, and then registers, which grants a lease. An
+`incarnation` identifies one run of a process. A registration is `alive` until its lease is expired
+or given up, even if the lease's end time has passed. `cluster_log.begin` takes the cluster's lock,
+and `changes` collects what a transaction has changed for the log of cluster versions. `announced`
+is a broker as it describes itself, and `existing` is its stored row.
+"""
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
@@ -63,7 +70,7 @@ _IS_STATELESS = broker.c.features.contains([STATELESS_FEATURE])
 _REMEMBERED_INCARNATIONS = 32
 _OTHERS_LEASES = timedelta(minutes=10)
 """Allowance for replicas with a longer lease setting, during a configuration change."""
-_CHECK = DriverStatement("""
+_CHECK_LEASES = DriverStatement("""
 SELECT extract(epoch FROM now()), extract(epoch FROM min(lease_expires_at) - now()),
   min(lease_expires_at) < now() OR max(lease_expires_at) > now() + %(longest)s
 FROM broker WHERE alive
@@ -96,9 +103,15 @@ class SqlBrokerStore:
         )
         self._membership = MembershipChanges(database, signal)
         # Brokers that start together wait for the cluster's lock without taking the whole pool.
-        self._turns = asyncio.Semaphore(_CONCURRENT_CHANGES)
+        self._change_slots = asyncio.Semaphore(_CONCURRENT_CHANGES)
 
     async def allocate_id(self) -> int:
+        """Returns an unused id for a stateless broker.
+
+        The id is derived from a new cluster version, and versions never repeat, so no other caller
+        gets it. If the id is in use, the next version is tried.
+        """
+
         async def work(connection: AsyncConnection) -> int:
             while True:
                 changes = await cluster_log.begin(connection)
@@ -107,12 +120,17 @@ class SqlBrokerStore:
                 if not await connection.scalar(select(_is_used(broker_id))):
                     return broker_id
 
-        async with self._turns:
+        async with self._change_slots:
             allocated = await self._database.write(work)
         self._signal.changed(CLUSTER)
         return allocated
 
     async def claim(self, claim: BrokerClaim) -> int:
+        """Reserves a broker id for a starting process, and returns for how many milliseconds.
+
+        Extending an existing claim is tried first, because that needs no lock on the cluster.
+        """
+
         async def work(connection: AsyncConnection) -> None:
             await cluster_log.begin(connection)
             await broker_claims.take(
@@ -124,21 +142,31 @@ class SqlBrokerStore:
             )
 
         if not await self._renewals.extend_claim(claim):
-            async with self._turns:
+            async with self._change_slots:
                 await self._database.write(work)
         return self._lease_ms
 
     async def register(self, broker_: BrokerInfo) -> Lease:
+        """Grants a broker a lease and any leadership that it is eligible for. Idempotent.
+
+        A process that already holds a lease keeps its broker epoch. Any other gets a new epoch, if
+        it passes the checks of level, kind, authorizer and claim.
+
+        Raises:
+            PreconditionError: Another process has the id (STALE_BROKER_EPOCH).
+        """
+
         async def work(changes: cluster_log.ClusterTransaction) -> Lease:
             connection = changes.connection
             await check_not_recovering(connection)
             existing = await self._find(connection, broker_.broker_id, lock=True)
-            if (
+            already_holds_lease = (
                 existing is not None
                 and existing.incarnation == broker_.incarnation
                 and existing.alive
-            ):
-                return await self._registered_again(changes, existing, broker_)
+            )
+            if already_holds_lease:
+                return await self._register_again(changes, existing, broker_)
             check_level(
                 f"broker {broker_.broker_id}", broker_.level, await cluster_level(connection)
             )
@@ -152,10 +180,10 @@ class SqlBrokerStore:
                 registered = await connection.execute(select(func.count()).select_from(broker))
                 BROKERS.check(registered.scalar_one() + 1)
             await broker_claims.redeem(connection, broker_, existing, longest=self._longest_lease)
-            return await self._registered(changes, existing, broker_)
+            return await self._register_with_new_epoch(changes, existing, broker_)
 
         async def start_lease(connection: AsyncConnection, lease: Lease) -> None:
-            """Comes last, because moving the partitions may have taken longer than a lease."""
+            """Restarts the lease at the end, since moving partitions may have taken longer than one."""
             await connection.execute(
                 update(broker)
                 .filter_by(broker_id=broker_.broker_id, broker_epoch=lease.broker_epoch)
@@ -170,9 +198,15 @@ class SqlBrokerStore:
         return await self._membership.run(name, work, start_lease)
 
     async def heartbeat(self, broker_id: int, broker_epoch: int) -> RenewedLease:
+        """Renews a broker's lease, and returns its length and the cluster's version.
+
+        Raises:
+            RemoteResourceNotFoundError: The broker is not registered, or its lease was expired.
+            PreconditionError: The broker has registered again with a higher epoch.
+        """
         if (renewed := await self._renewals.renew(broker_id, broker_epoch)) is not None:
             return renewed
-        # The lease has ended, or a transaction is changing it.
+        # The quick renewal found that the lease has ended, or that a transaction is changing it.
         lease_end = case((_IS_STATELESS, self._lease_end(True)), else_=self._lease_end(False))
 
         async def work(connection: AsyncConnection) -> RenewedLease:
@@ -186,7 +220,7 @@ class SqlBrokerStore:
                 .values(lease_expires_at=lease_end)
                 .returning(_IS_STATELESS)
             )
-            if is_stateless is None:
+            if is_stateless is None:  # no row was updated
                 _refuse_heartbeat(await self._find(connection, broker_id), broker_id, broker_epoch)
             return RenewedLease(
                 lease_ms=self._length_ms(bool(is_stateless)),
@@ -204,6 +238,14 @@ class SqlBrokerStore:
         await self._membership.run(f"departure of {broker_id}", work)
 
     async def remove(self, broker_id: int) -> None:
+        """Deletes the registration and the dynamic settings of a decommissioned broker.
+
+        Raises:
+            RemoteResourceNotFoundError: The broker is not registered.
+            InvalidRequestError: The broker is alive, has replicas, or has logs of a topic in the
+                trash.
+        """
+
         async def work(connection: AsyncConnection) -> None:
             changes = await cluster_log.begin(connection)
             existing = await self._find(connection, broker_id, lock=True)
@@ -213,15 +255,17 @@ class SqlBrokerStore:
                     reason=ErrorReason.BROKER_NOT_FOUND,
                     metadata={"brokerId": str(broker_id)},
                 )
-            hosted = topic_partition.c.replicas.contains([broker_id])
-            if replicas := await rows.load_partitions(connection, hosted, ~rows.IS_COORDINATED):
+            is_on_broker = topic_partition.c.replicas.contains([broker_id])
+            if replicas := await rows.load_partitions(
+                connection, is_on_broker, ~rows.IS_COORDINATED
+            ):
                 raise InvalidRequestError(
                     f"broker {broker_id} still has replicas ({len(replicas)}, including "
                     f"{replicas[0].label}); reassign them first"
                 )
-            if saved := await deleted_topics.saved_on(connection, broker_id):
+            if trashed_topic := await deleted_topics.saved_on(connection, broker_id):
                 raise InvalidRequestError(
-                    f"broker {broker_id} has logs of topic {saved!r}, which is in the trash and "
+                    f"broker {broker_id} has logs of topic {trashed_topic!r}, which is in the trash and "
                     "cannot be moved before brokers host it again; restore the topic, or erase it "
                     "with `aquifer trash empty`"
                 )
@@ -235,7 +279,8 @@ class SqlBrokerStore:
         self._signal.changed(CLUSTER)
 
     async def check_leases(self) -> LeaseCheck:
-        read = partial(_CHECK.rows, values={"longest": self._longest_lease})
+        """Reads the database's time, the time until the first lease ends, and whether any is overdue."""
+        read = partial(_CHECK_LEASES.rows, values={"longest": self._longest_lease})
         [(now_s, shortest_s, has_overdue)] = await self._database.reserved.read(read)
         return LeaseCheck(
             checked_s=float(now_s),
@@ -244,13 +289,19 @@ class SqlBrokerStore:
         )
 
     async def expire_leases(self, checked_s: float) -> Sequence[int]:
+        """Expires the leases that had ended by `checked_s`, and returns the ids of their brokers.
+
+        `checked_s` is a time on the database's clock. A lease also expires if it ends much later
+        than a new one would, because the clock was then set back. The brokers' partitions get new
+        leaders. Nothing is expired while another replica of this service is doing the same.
+        """
         checked_at = func.least(func.to_timestamp(checked_s), func.now())
         too_late = func.now() + self._longest_lease
         overdue = select(broker.c.broker_id).where(
             broker.c.alive,
             or_(broker.c.lease_expires_at < checked_at, broker.c.lease_expires_at > too_late),
         )
-        # A broker may have the id 0.
+        # Compared with None, because a broker may have the id 0.
         if await self._database.reserved.scalar(overdue) is None:
             return ()
 
@@ -259,21 +310,24 @@ class SqlBrokerStore:
             if not await connection.scalar(lock, {"key": _CONTROLLER_LOCK}):
                 return ()
             changes = await cluster_log.begin(connection)
-            gone = (await connection.scalars(overdue.with_for_update())).all()
-            if gone:
+            expired_ids = (await connection.scalars(overdue.with_for_update())).all()
+            if expired_ids:
                 brokers = await rows.load_brokers(connection)
-                await _end_leases(changes, gone, orderly=False)
+                await _end_leases(changes, expired_ids, orderly=False)
                 await move_homes(changes, brokers_before=brokers)
             await changes.finish()
-            return gone
+            return expired_ids
 
-        gone = await self._database.write(work)
-        if gone:
+        expired_ids = await self._database.write(work)
+        if expired_ids:
             self._signal.changed(CLUSTER)
-        return gone
+        return expired_ids
 
     async def _unchanged_registration(self, announced: BrokerInfo) -> Lease | None:
-        """Renews the lease without the cluster's lock, if the broker is registered as announced."""
+        """Renews and returns the lease of a broker that is already registered exactly as announced.
+
+        This needs no lock on the cluster. Returns None if a full registration is needed.
+        """
         query = (
             rows.SELECT_BROKERS.add_columns(cluster.c.cluster_id)
             .join_from(broker, cluster, true())
@@ -305,13 +359,16 @@ class SqlBrokerStore:
     def _lease_end(self, is_stateless: bool) -> Any:
         return func.clock_timestamp() + timedelta(milliseconds=self._length_ms(is_stateless))
 
-    async def _registered_again(
+    async def _register_again(
         self,
         changes: cluster_log.ClusterTransaction,
         existing: rows.BrokerRow,
         announced: BrokerInfo,
     ) -> Lease:
-        """Handles a repeated registration: updates the broker, keeping its epoch."""
+        """Updates the row of a process that already holds a lease, and keeps its broker epoch.
+
+        If the update may affect leadership, the broker's partitions are routed anew.
+        """
         brokers = await rows.load_brokers(changes.connection)
         await changes.connection.execute(
             update(broker)
@@ -321,29 +378,37 @@ class SqlBrokerStore:
         if rows.broker_values(rows.broker_from_row(existing)) != rows.broker_values(announced):
             changes.broker_ids.add(announced.broker_id)
         if may_move_partitions(brokers, await rows.load_brokers(changes.connection)):
+            # The rule changes nothing. Only the routing that follows every rule is wanted.
             await apply_transition(
                 changes,
                 topic_partition.c.replicas.contains([announced.broker_id]),
                 lambda partition, **_: partition,
                 brokers_before=brokers,
             )
-        return self._registration(changes, announced, existing.broker_epoch)
+        return self._lease_of(changes, announced, existing.broker_epoch)
 
-    async def _registered(
+    async def _register_with_new_epoch(
         self,
         changes: cluster_log.ClusterTransaction,
         existing: rows.BrokerRow | None,
         announced: BrokerInfo,
     ) -> Lease:
+        """Stores a registration under a new broker epoch, and updates the broker's partitions.
+
+        The epoch is the cluster version that this transaction will get. The cluster's default
+        configs are recomputed too.
+        """
         broker_epoch = changes.version + 1
         brokers = await rows.load_brokers(changes.connection)
-        before = None if existing is None else await rows.load_broker_defaults(changes.connection)
-        replaced = (
+        defaults_before = (
+            None if existing is None else await rows.load_broker_defaults(changes.connection)
+        )
+        replaced_incarnations = (
             [] if existing is None else [*existing.replaced_incarnations, existing.incarnation]
         )
         values = {
             **rows.broker_values(announced),
-            "replaced_incarnations": replaced[-_REMEMBERED_INCARNATIONS:],
+            "replaced_incarnations": replaced_incarnations[-_REMEMBERED_INCARNATIONS:],
             "topic_defaults": announced.topic_defaults,
             "broker_epoch": broker_epoch,
             "alive": True,
@@ -355,7 +420,8 @@ class SqlBrokerStore:
             .on_conflict_do_update(index_elements=[broker.c.broker_id], set_=values)
         )
         changes.broker_ids.add(announced.broker_id)
-        intact = existing is not None and (
+        # The same process has returned, or a new one names the stored epoch as its previous one.
+        logs_are_intact = existing is not None and (
             existing.incarnation == announced.incarnation
             or existing.broker_epoch == announced.previous_broker_epoch
         )
@@ -366,7 +432,7 @@ class SqlBrokerStore:
         ) -> PartitionInfo:
             prepared = leadership.succeeded(partition, former, announced)
             return leadership.registered(
-                prepared, announced.broker_id, live, intact=intact, unclean=unclean
+                prepared, announced.broker_id, live, intact=logs_are_intact, unclean=unclean
             )
 
         await apply_transition(
@@ -375,10 +441,10 @@ class SqlBrokerStore:
             registered,
             brokers_before=brokers,
         )
-        await brokers_changed(changes, orderly=True, before=before)
-        return self._registration(changes, announced, broker_epoch)
+        await brokers_changed(changes, orderly=True, before=defaults_before)
+        return self._lease_of(changes, announced, broker_epoch)
 
-    def _registration(
+    def _lease_of(
         self, changes: cluster_log.ClusterTransaction, announced: BrokerInfo, broker_epoch: int
     ) -> Lease:
         lease_ms = self._length_ms(announced.is_stateless)
@@ -388,6 +454,11 @@ class SqlBrokerStore:
 async def _end_leases(
     changes: cluster_log.ClusterTransaction, gone: Collection[int], *, orderly: bool
 ) -> None:
+    """Marks the brokers in `gone` as not alive, and applies that to their partitions' leadership.
+
+    Stateless brokers without a lease are deleted. `orderly` means that the brokers left on purpose,
+    and not because their leases expired.
+    """
     brokers = await rows.load_brokers(changes.connection)
     await changes.connection.execute(
         update(broker).where(broker.c.broker_id.in_(gone)).values(alive=False)
@@ -404,7 +475,7 @@ async def _end_leases(
 
 
 async def _delete(changes: cluster_log.ClusterTransaction, condition: ColumnElement[bool]) -> None:
-    """Deletes registrations with their settings and claims."""
+    """Deletes the brokers that meet a condition, with their dynamic settings and their claims."""
     connection = changes.connection
     statement = (
         delete(broker)
@@ -412,7 +483,8 @@ async def _delete(changes: cluster_log.ClusterTransaction, condition: ColumnElem
         .returning(broker.c.broker_id, broker.c.broker_epoch, broker.c.features)
     )
     for broker_id, broker_epoch, features in (await connection.execute(statement)).all():
-        # The registration has moved groups, and must go on fencing coordinators that missed it.
+        # This broker's registration moved groups between coordinators. Its epoch is kept, so that
+        # it still fences the coordinators that missed that registration.
         highest = func.greatest(cluster.c.removed_broker_epoch, broker_epoch)
         await connection.execute(
             update(cluster).values(
@@ -429,8 +501,9 @@ async def _delete(changes: cluster_log.ClusterTransaction, condition: ColumnElem
 
 
 def _is_used(broker_id: int) -> ColumnElement[bool]:
-    """Whether an id is taken. After a rebuild, a broker that has yet to return appears only in the
-    lists of replicas.
+    """Returns the SQL condition that a broker id is registered, claimed or listed as a replica.
+
+    After a rebuild, a broker that has yet to return appears only in the lists of replicas.
     """
     return or_(
         exists().where(broker.c.broker_id == broker_id),
@@ -451,6 +524,7 @@ def _refuse_older(existing: rows.BrokerRow, announced: BrokerInfo) -> None:
 
 
 def _refuse_heartbeat(existing: rows.BrokerRow | None, broker_id: int, broker_epoch: int) -> None:
+    """Always raises: the error says whether the broker's epoch was replaced or has no lease."""
     metadata = {"brokerId": str(broker_id)}
     if existing is not None and existing.broker_epoch > broker_epoch:
         raise PreconditionError(

@@ -25,8 +25,10 @@ KEPT_VERSIONS = 10_000
 """Changes that a watcher can catch up with; one that is further behind gets a snapshot."""
 
 _PRUNE_EVERY = 100
-_ROW = 1
+_SINGLE_ROW_ID = 1
 _WAL_GRACE_EPOCHS = 3
+"""How many WAL epochs the floor stays behind the current epoch."""
+_FIRST_PRODUCER_ID: Final = 1000
 _NOW_MS = cast(func.extract("epoch", func.now()) * 1000, BigInteger)
 
 CURRENT_WAL_EPOCH = _NOW_MS - _NOW_MS % cluster.c.wal_epoch_ms
@@ -43,7 +45,7 @@ class ClusterTransaction:
     """The changes of one transaction.
 
     Attributes:
-        version: The preceding version.
+        version: The cluster's version before this transaction.
         topic_ids: Topics of which anything may have changed.
         partitions: By topic id, the numbers of existing partitions whose state has changed.
     """
@@ -76,7 +78,7 @@ class ClusterTransaction:
         floor = CURRENT_WAL_EPOCH - _WAL_GRACE_EPOCHS * cluster.c.wal_epoch_ms
         await self.connection.execute(
             update(cluster)
-            .where(cluster.c.id == _ROW)
+            .where(cluster.c.id == _SINGLE_ROW_ID)
             .values(
                 version=version,
                 wal_epoch=func.greatest(cluster.c.wal_epoch, CURRENT_WAL_EPOCH),
@@ -90,6 +92,7 @@ class ClusterTransaction:
                 topic_ids=sorted(topic_ids - self.deleted_topic_ids),
                 deleted_topic_ids=sorted(self.deleted_topic_ids),
                 broker_configs=sorted(self.broker_configs),
+                # A topic in `self.topic_ids` has changed as a whole, so it lists no partitions.
                 partitions={
                     topic_id.hex: sorted(numbers)
                     for topic_id, numbers in self.partitions.items()
@@ -107,7 +110,7 @@ class ClusterTransaction:
 
 async def begin(connection: AsyncConnection) -> ClusterTransaction:
     """Locks the cluster row, giving this transaction exclusive access to the cluster state."""
-    query = select(cluster.c.cluster_id, cluster.c.version).where(cluster.c.id == _ROW)
+    query = select(cluster.c.cluster_id, cluster.c.version).where(cluster.c.id == _SINGLE_ROW_ID)
     row = (await connection.execute(query.with_for_update())).one_or_none()
     if row is None:
         raise not_initialized()
@@ -128,13 +131,13 @@ async def current_version(connection: AsyncConnection) -> int:
 
 
 async def initialize_cluster(database: Database) -> None:
-    """Gives the cluster its id, once; idempotent."""
+    """Creates the rows of the cluster, with a random id, and of the next producer id. Idempotent."""
 
     async def work(connection: AsyncConnection) -> None:
         await connection.execute(
             insert(cluster)
             .values(
-                id=_ROW,
+                id=_SINGLE_ROW_ID,
                 cluster_id=str(KafkaUuid.random()),
                 version=1,
                 admission="new",
@@ -144,7 +147,7 @@ async def initialize_cluster(database: Database) -> None:
         )
         await connection.execute(
             insert(producer_id_block)
-            .values(id=_ROW, next_producer_id=1000)
+            .values(id=_SINGLE_ROW_ID, next_producer_id=_FIRST_PRODUCER_ID)
             .on_conflict_do_nothing()
         )
 

@@ -33,11 +33,13 @@ class SqlClockStore:
         self._clock = clock
 
     async def describe(self) -> ClockReadings:
+        """Reads the database's time, this service's time, and the recently reported skews."""
+
         async def work(connection: AsyncConnection) -> ClockReadings:
             before_ms = self._clock.now_ms()
             database_ms, skews_ms = (await connection.execute(_READINGS)).one()
-            # Take the local time during the query that is closest to the database's, so that a slow
-            # query does not look like skew.
+            # The database's time is clamped to the local times before and after the query, so that
+            # a slow query does not look like skew.
             service_ms = min(max(before_ms, database_ms), self._clock.now_ms())
             return ClockReadings(
                 database_time_ms=database_ms, service_time_ms=service_ms, skews_ms=skews_ms or {}
@@ -46,6 +48,11 @@ class SqlClockStore:
         return await self._database.read(work)
 
     async def report(self, process: str, skew_ms: int) -> None:
+        """Records how far a process's clock is ahead. Idempotent.
+
+        A skew of 0 withdraws the process's report, and also deletes all outdated reports.
+        """
+
         async def work(connection: AsyncConnection) -> None:
             if not skew_ms:
                 obsolete = (clock_skew.c.process == process) | ~_IS_RECENT

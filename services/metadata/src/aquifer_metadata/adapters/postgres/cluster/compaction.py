@@ -1,4 +1,8 @@
-"""Keeps compacted coordinated topics apart from the metadata topic, which cannot replace their segments."""
+"""Keeps a cluster from having both compacted coordinated topics and the metadata topic.
+
+The *metadata topic* is the alternative to PostgreSQL for segment metadata. It cannot record that
+one segment replaces others, which the compaction of remote segments needs.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -22,8 +26,12 @@ SELECT name FROM topic WHERE (trim(configs ->> '{DISKLESS_MODE}') = 'coordinator
 async def check_may_compact(
     connection: AsyncConnection, configs: Mapping[str, str], before: Mapping[str, str]
 ) -> None:
-    """Raises `InvalidConfigurationError` if a topic is to become compacted and coordinated, and the
-    cluster is not ready for that.
+    """Refuses to make a topic compacted and coordinated while the metadata topic is in use.
+
+    `configs` and `before` are the topic's new and former configs.
+
+    Raises:
+        InvalidConfigurationError: The change is refused.
     """
     if not is_compacted_remotely(requested_configs(configs)) or is_compacted_remotely(
         requested_configs(before)

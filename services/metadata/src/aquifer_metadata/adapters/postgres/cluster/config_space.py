@@ -1,4 +1,9 @@
-"""Limits on the configs of the whole cluster, which every broker holds in memory."""
+"""Limits the configs of the whole cluster, which every broker holds in memory.
+
+Only *large* sets of configs count towards the limit on size: those of a topic, broker or group that
+exceed `LARGE_CONFIGS_ABOVE_BYTES`. The table `broker_config` has a row for each configured broker
+id and group, and a row with an empty name for all brokers.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -41,11 +46,13 @@ class ConfigSpace:
         self._used_bytes += added_bytes
 
     async def admit(self, name: str, *, validate_only: bool) -> None:
-        """Checks that a broker id or group may get its first config, and deletes the rows of others
-        that have none left.
+        """Checks that the broker id or group `name` may get its first config.
+
+        Unless `validate_only` is set, this also deletes the rows of the same kind (brokers or
+        groups) that have no configs left.
 
         Raises:
-            InvalidRequestError: The name is too long, or too many have configs.
+            InvalidRequestError: The name is too long, or too many brokers or groups have configs.
         """
         if not name:
             return

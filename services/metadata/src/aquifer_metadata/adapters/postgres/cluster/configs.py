@@ -1,4 +1,8 @@
-"""Settings of topics and brokers."""
+"""Stores the dynamic configs of topics and brokers.
+
+A broker resource is named by a broker id, by an empty name for all brokers, or by
+`GROUP_CONFIG_PREFIX` and a group id.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypedDict
@@ -64,6 +68,12 @@ class SqlConfigStore:
     async def alter(
         self, resource: ConfigResource, changes: Sequence[ConfigChange], *, validate_only: bool
     ) -> tuple[Mapping[str, str], int]:
+        """Checks and applies changes to the configs of one resource, under the cluster's lock.
+
+        Returns the resulting configs and the cluster's version. A change can also switch a topic's
+        tiering, allow an unclean election, or change the cluster's defaults.
+        """
+
         async def work(connection: AsyncConnection) -> tuple[Mapping[str, str], int]:
             transaction = await cluster_log.begin(connection)
             if resource.type is ConfigResourceType.TOPIC:
@@ -99,7 +109,7 @@ class SqlConfigStore:
                     await compare_defaults(transaction, defaults)
                 elif is_true(configs, UNCLEAN_ELECTION):
                     await apply_transition(
-                        transaction, _is_of(resource.name), leadership.reconfigured
+                        transaction, _is_partition_of(resource.name), leadership.reconfigured
                     )
             return configs, await transaction.finish()
 
@@ -117,8 +127,11 @@ class SqlConfigStore:
         after: Mapping[str, str],
         validate_only: bool,
     ) -> None:
-        """Marks or reopens the remote partitions, even if the setting was true already, since its
-        data may be deleted.
+        """Applies a change of `remote.storage.enable` to a topic's remote partitions.
+
+        Disabling tiering marks them for deletion. Enabling it reopens those whose deletion has
+        finished. That is done even if the setting was true already, since the topic's remote data
+        may be deleted.
         """
         is_same = before.get(REMOTE_STORAGE_ENABLE) == after.get(REMOTE_STORAGE_ENABLE)
         if all(change.key != REMOTE_STORAGE_ENABLE for change in changes) and is_same:
@@ -128,12 +141,14 @@ class SqlConfigStore:
         assert topic_id is not None
         origin: _Origin = {"now_ms": self._clock.now_ms(), "trace_id": self._trace_id()}
         if is_true(after, REMOTE_STORAGE_ENABLE):
-            finished = await tiering_switch.check_deletions_finished(connection, topic_id)
+            has_deleted_partitions = await tiering_switch.check_deletions_finished(
+                connection, topic_id
+            )
             if not (validate_only or is_true(before, REMOTE_STORAGE_ENABLE)):
                 await self._fates.tiering_begins(connection, topic_id)
-            if finished and not validate_only:
+            if has_deleted_partitions and not validate_only:
                 await tiering_switch.reopen(connection, topic_id, **origin)
-                await apply_transition(transaction, _is_of(name), leadership.tiered_again)
+                await apply_transition(transaction, _is_partition_of(name), leadership.tiered_again)
         elif is_true(before, REMOTE_STORAGE_ENABLE) and not validate_only:
             await self._fates.tiering_ends(connection, topic_id, name, after)
             # A cancelled conversion also ends tiering, but is not meant to cost a record.
@@ -147,6 +162,7 @@ class SqlConfigStore:
         return await self._database.read(lambda connection: _read(connection, resource))
 
     async def topic_defaults(self, resource: ConfigResource) -> Mapping[str, str] | None:
+        """Returns the topic defaults that a broker registered with; None for any other resource."""
         if resource.type is not ConfigResourceType.BROKER or not resource.name.isdecimal():
             return None
         query = select(broker.c.topic_defaults).where(
@@ -157,6 +173,7 @@ class SqlConfigStore:
 
 
 async def _read(connection: AsyncConnection, resource: ConfigResource) -> Mapping[str, str]:
+    """Returns a resource's stored configs. A broker without any has an empty set."""
     if resource.type is ConfigResourceType.BROKER:
         _check_broker_name(resource.name)
         query = select(broker_config.c.configs).where(broker_config.c.name == resource.name)
@@ -176,6 +193,7 @@ async def _read(connection: AsyncConnection, resource: ConfigResource) -> Mappin
 async def _write(
     transaction: ClusterTransaction, resource: ConfigResource, configs: Mapping[str, str]
 ) -> None:
+    """Replaces a resource's stored configs, and notes the change in the transaction."""
     connection = transaction.connection
     if resource.type is ConfigResourceType.BROKER:
         statement = insert(broker_config).values(name=resource.name, configs=configs)
@@ -191,6 +209,7 @@ async def _write(
         .where(topic.c.name == resource.name)
         .values(
             configs=configs,
+            # This flag says why expiration is paused, so it ends with the pause.
             paused_by_restore=topic.c.paused_by_restore & is_true(configs, EXPIRATION_PAUSED),
         )
         .returning(topic.c.topic_id)
@@ -206,5 +225,5 @@ def _check_broker_name(name: str) -> None:
         )
 
 
-def _is_of(name: str) -> ColumnElement[bool]:
+def _is_partition_of(name: str) -> ColumnElement[bool]:
     return topic_partition.c.topic_id.in_(select(topic.c.topic_id).where(topic.c.name == name))

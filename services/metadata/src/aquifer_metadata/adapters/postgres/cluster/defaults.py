@@ -1,4 +1,8 @@
-"""Keeps the cluster's defaults in step with its brokers. `domain.agreement` has the rules."""
+"""Keeps the cluster's defaults for configs that delete records in step with its brokers' defaults.
+
+The cluster adopts a new default only if all registered brokers have it, and the change is harmless
+or deliberate. `agree` in `domain.agreement` decides that for one key.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
@@ -33,9 +37,10 @@ _IS_DUE: Final = select(
 async def brokers_changed(
     changes: ClusterTransaction, *, orderly: bool, before: BrokerDefaults | None = None
 ) -> None:
-    """Recomputes the defaults after a broker has come or gone.
+    """Recomputes the cluster's defaults after a broker has come or gone.
 
-    An `orderly` change, unlike a lease expiry, starts `CHANGE_AFTER`.
+    An `orderly` change, unlike a lease expiry, starts the waiting time `CHANGE_AFTER`. `before` has
+    the brokers' earlier defaults, if a broker may have returned with edited ones.
     """
     change_at = func.now() + CHANGE_AFTER if orderly else None
     await changes.connection.execute(update(cluster).values(defaults_change_at=change_at))
@@ -58,18 +63,21 @@ async def compare_defaults(
         is_awaited=state.has_waited is not None,
         has_waited=bool(state.has_waited),
     )
-    configs: Sequence[Mapping[str, str]] = ()
-    if any(
+    topic_configs: Sequence[Mapping[str, str]] = ()
+    some_broker_differs = any(
         set(values_of(key, brokers).values()) - {default.value} for key, default in current.items()
-    ):
-        configs = (await connection.scalars(select(topic.c.configs).distinct())).all()
+    )
+    if some_broker_differs:  # only then does it matter whether a topic relies on a default
+        topic_configs = (await connection.scalars(select(topic.c.configs).distinct())).all()
     agreed = (
         agree(
             key,
             current.get(key),
             brokers,
             trigger,
-            is_relied_on=any(relies_on(key, explicit, current.values()) for explicit in configs),
+            is_relied_on=any(
+                relies_on(key, explicit, current.values()) for explicit in topic_configs
+            ),
         )
         for key in DELETING_KEYS
     )

@@ -92,7 +92,10 @@ async def begin_epochs(connection: AsyncConnection, topic_ids: Collection[uuid.U
 
 
 async def remove_names(changes: ClusterTransaction, names: Mapping[uuid.UUID, str]) -> None:
-    """Removes what clients see of topics, which are given as names by id."""
+    """Removes what clients see of topics: their rows, group offsets and share groups' state.
+
+    `names` maps each topic's id to its name.
+    """
     for statement in (
         delete(tables.topic).where(has_id_of(tables.topic.c.topic_id, names)),
         delete(tables.group_offset).where(has_text_of(tables.group_offset.c.topic, names.values())),
@@ -110,14 +113,18 @@ async def remove_partitions(
     now_ms: int,
     trace_id: str,
 ) -> None:
-    """Removes the partitions of deleted topics, and marks their remote partitions for deletion."""
+    """Removes the partitions of deleted topics, and marks their remote partitions for deletion.
+
+    `names` maps each topic's id to its name. A topic is marked if it has remote partitions in the
+    database, or is among `tiered`, the topics that are configured for tiering.
+    """
     if not names:
         return
-    connection, remote_id = changes.connection, tables.remote_log_partition.c.topic_id
-    remote = await connection.scalars(
-        select(remote_id).where(has_id_of(remote_id, names)).distinct()
+    connection, remote_topic_id = changes.connection, tables.remote_log_partition.c.topic_id
+    with_remote_partitions = await connection.scalars(
+        select(remote_topic_id).where(has_id_of(remote_topic_id, names)).distinct()
     )
-    marked = sorted({*tiered, *remote})
+    marked = sorted({*tiered, *with_remote_partitions})
     for topic_id in marked:
         await mark_topic(
             connection,

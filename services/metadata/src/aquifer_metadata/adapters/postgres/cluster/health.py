@@ -24,8 +24,9 @@ _COUNTS = {
         func.cardinality(topic_partition.c.isr) < _REPLICATION_FACTOR
     ),
 }
-# Most versions only advance the WAL epoch.
-_SINCE = text(f"""
+# Selects the cluster's version, the identity of the database's run, and whether no topic has changed
+# since `:version`. That is usual, because most versions only advance the WAL epoch.
+_CHANGES_SINCE = text(f"""
 SELECT version, concat(cluster_id, {SERVER_RUN}), version - CAST(:version AS bigint) = (
   SELECT count(*) FROM cluster_change WHERE version > :version AND topic_ids = '{{}}' AND deleted_topic_ids = '{{}}')
 FROM cluster
@@ -39,7 +40,7 @@ class PartitionHealth:
         self._database = database
         meter = meter or get_meter("aquifer_metadata")
         self._gauges = [meter.create_gauge(**metric.arguments) for metric in _COUNTS]
-        self._version, self._origin = 0, ""
+        self._version, self._database_run = 0, ""
         self._counts = (0,) * len(_COUNTS)
 
     async def record(self) -> None:
@@ -49,9 +50,10 @@ class PartitionHealth:
             gauge.set(count)
 
     async def _count(self, connection: AsyncConnection) -> None:
-        head = (await connection.execute(_SINCE, {"version": self._version})).one_or_none()
-        version, origin, is_unchanged = head or (0, "", False)
-        if origin != self._origin or not is_unchanged:
+        """Counts the partitions again if a topic has changed, or PostgreSQL was restarted or replaced."""
+        head = (await connection.execute(_CHANGES_SINCE, {"version": self._version})).one_or_none()
+        version, database_run, topics_unchanged = head or (0, "", False)
+        if database_run != self._database_run or not topics_unchanged:
             query = select(*_COUNTS.values()).select_from(topic_partition)
             self._counts = tuple((await connection.execute(query)).one())
-        self._version, self._origin = version, origin
+        self._version, self._database_run = version, database_run

@@ -1,4 +1,10 @@
-"""The offset that each replicated partition is known to have reached, from its audits and from its leaders' reports."""
+"""Tracks the offset that each replicated partition is known to have reached.
+
+That *known end* comes from the partition's audits and from its leaders' reports. A leader that was
+recovering *resumes* its log at the offset that its next record will get. After an operator has
+given up a missing replica, `min_resume_offset` is the lowest offset at which it may resume. A
+*hidden* partition belongs to a topic in the trash.
+"""
 
 import uuid
 from collections import defaultdict
@@ -27,11 +33,11 @@ SELECT topic_id, partition, greatest(reported_end, b.start_offset, b.end_offset)
 FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) k (topic_id, partition)
 JOIN topic_partition USING (topic_id, partition) LEFT JOIN partition_bounds b USING (topic_id, partition)
 """)
-_RAISE: Final = text(f"""
+_RAISE_REPORTED_END: Final = text(f"""
 UPDATE topic_partition p SET reported_end = resume_offset FROM {RESUMED}
 WHERE (p.topic_id, p.partition) = (r.topic_id, r.partition) AND reported_end < resume_offset
 """)
-_CONTINUE: Final = text("""
+_SET_AUDITED_END: Final = text("""
 UPDATE partition_bounds SET end_offset = :offset, leader_epoch = :leader_epoch, version = version + 1
 WHERE (topic_id, partition) = (:topic_id, :partition)
 """)
@@ -52,43 +58,48 @@ class ReportedEnds:
     """Collects what leaders report about the ends of their logs in one transaction."""
 
     def __init__(self) -> None:
-        self._committed: list[ResumedLog] = []
+        self._high_watermarks: list[ResumedLog] = []
         self._hidden_ends: list[ResumedLog] = []
         self._resumed: list[ResumedLog] = []
-        self._after_loss: list[ResumedLog] = []
+        self._resumed_after_loss: list[ResumedLog] = []
         self._gaps: defaultdict[uuid.UUID, list[Gap]] = defaultdict(list)
 
     def add(self, stored: StoredPartition, report: ReplicaReport, after: PartitionInfo) -> None:
-        """Notes a report of a partition's leader, with the state that it has led to."""
-        (topic_id, number), before = stored.key, stored.state
-        at = partial(ResumedLog, topic_id, number, report.leader_epoch)
+        """Notes what a leader's report says about the end of its log, for `store` to record.
+
+        `stored` is the partition before the report, and `after` is its state after the report.
+        """
+        (topic_id, partition), before = stored.key, stored.state
+        log_at = partial(ResumedLog, topic_id, partition, report.leader_epoch)
         if report.high_watermark:
-            self._committed.append(at(report.high_watermark))
+            self._high_watermarks.append(log_at(report.high_watermark))
         if stored.is_hidden and report.log_end is not None:
-            self._hidden_ends.append(at(report.log_end.offset))
+            self._hidden_ends.append(log_at(report.log_end.offset))
         has_recovered = before.leader_recovering and not after.leader_recovering
         if not has_recovered or (offset := report.resume_offset) is None:
             return
-        self._resumed.append(resumed := ResumedLog(topic_id, number, after.leader_epoch, offset))
-        if 0 < before.min_resume_offset <= offset:
-            self._after_loss.append(resumed)
-            # A restore must say that the topic has not returned whole.
+        self._resumed.append(resumed := ResumedLog(topic_id, partition, after.leader_epoch, offset))
+        resumes_after_loss = 0 < before.min_resume_offset <= offset
+        if resumes_after_loss:
+            self._resumed_after_loss.append(resumed)
+            # The gap lets a restore from the trash say that the topic has not returned whole.
             if stored.is_hidden and 0 < report.skipped_offsets <= offset:
-                gap = Gap(number, offset - report.skipped_offsets, offset, accepted=True)
+                gap = Gap(partition, offset - report.skipped_offsets, offset, accepted=True)
                 self._gaps[topic_id].append(gap)
 
     async def store(self, changes: ClusterTransaction) -> None:
-        """Records the ends, and moves back the groups that are past a log that resumes."""
+        """Records the collected ends and gaps, and rewinds group offsets to where each log resumes."""
         connection = changes.connection
         await raise_ends(connection, self._hidden_ends)
-        if self._committed:
-            await connection.execute(_RAISE, as_columns(self._committed))
-        if self._after_loss:
+        if self._high_watermarks:
+            await connection.execute(_RAISE_REPORTED_END, as_columns(self._high_watermarks))
+        if self._resumed_after_loss:
             # The operator has accepted this loss, so the audit must not report it.
-            await connection.execute(_CONTINUE, [log._asdict() for log in sorted(self._after_loss)])
+            await connection.execute(
+                _SET_AUDITED_END, [log._asdict() for log in sorted(self._resumed_after_loss)]
+            )
         await rewind_groups(connection, self._resumed)
         for topic_id, gaps in self._gaps.items():
             await record_gaps(connection, topic_id, gaps)
-        changes.topic_ids.update(
-            log.topic_id for log in self._resumed
-        )  # Their gaps may have changed.
+        # The gaps of these topics may have changed.
+        changes.topic_ids.update(log.topic_id for log in self._resumed)

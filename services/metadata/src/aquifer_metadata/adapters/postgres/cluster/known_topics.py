@@ -1,5 +1,7 @@
-"""Creates topics under an id that already has remote segments or a log in the journal, after a
-rebuild or an undone deletion.
+"""Prepares topics that are created under a *given id*: one that the request names.
+
+After a rebuild or an undone deletion, such an id may already have remote segments, or logs in the
+journal. The new topic must fit them, and its leader epochs must be higher than theirs.
 """
 
 import uuid
@@ -33,7 +35,7 @@ from aquifer_metadata.adapters.postgres.tables import cluster, topic
 from aquifer_metadata.domain.partitions import leadership
 
 _MARKED: Final = RemotePartitionDeleteState.DELETE_PARTITION_MARKED
-_RESERVED: Final = 100
+_RESERVED_IDS: Final = 100
 """Kafka reserves the ids whose upper half is 0 and whose lower half is below this."""
 
 
@@ -47,7 +49,7 @@ class _RemotePartitionRow(NamedTuple):
 
 
 # Same lock order as deletions and leader changes.
-_KNOWN = Query(
+_LOCK_REMOTE_PARTITIONS = Query(
     _RemotePartitionRow,
     text("""
     SELECT p.partition, p.topic, p.delete_state, greatest(p.highest_leader_epoch, (
@@ -122,29 +124,32 @@ async def has_logs(connection: AsyncConnection, topic_id: uuid.UUID) -> bool:
 async def attached(
     connection: AsyncConnection, new: NewTopic, partitions: Sequence[PartitionInfo]
 ) -> tuple[PartitionInfo, ...]:
-    """Returns the partitions of a new topic, with leader epochs above those of their remote segments and logs.
+    """Returns the partitions of a topic with a given id, ready to continue the id's earlier data.
 
-    Locks the rows of the remote partitions until the end of the transaction.
+    Each partition is marked as recovering, and gets a leader epoch above those of its remote
+    segments and of its log in the journal. The rows of the remote partitions stay locked until the
+    end of the transaction.
 
     Raises:
         AlreadyExistsError: another topic has the id.
         InvalidRequestError: the id is reserved, or its remote segments have another topic name or
             more partitions, or its logs have another mode or more partitions.
-        PreconditionError: remote data of the topic is being or was deleted, or nothing tells where its logs ended.
+        PreconditionError: remote data of the topic is being or was deleted, or nothing tells where
+            its logs ended.
     """
     assert new.topic_id is not None
     topic_id = to_uuid(new.topic_id)
-    await _check_free(connection, new, topic_id)
-    rows = await _KNOWN.rows(connection, {"topic_id": topic_id})
+    await _check_id_is_free(connection, new, topic_id)
+    rows = await _LOCK_REMOTE_PARTITIONS.rows(connection, {"topic_id": topic_id})
     for row in rows:
-        _check_fits(new, row, len(partitions))
+        _check_remote_partition_fits(new, row, len(partitions))
     epochs = {row.partition: row.leader_epoch for row in rows}
-    logs = (await connection.execute(_LOGS, {"topic_id": topic_id})).all()
-    for number, leader_epoch in logs:
-        _check_log_fits(new, number, len(partitions))
-        epochs[number] = max(epochs.get(number, -1), leader_epoch)
-    is_unknown = is_coordinated(new.configs) and not logs
-    if is_unknown and await connection.scalar(_WAS_LEFT_OUT, {"topic_id": topic_id}):
+    journal_logs = (await connection.execute(_LOGS, {"topic_id": topic_id})).all()
+    for partition_number, leader_epoch in journal_logs:
+        _check_log_fits(new, partition_number, len(partitions))
+        epochs[partition_number] = max(epochs.get(partition_number, -1), leader_epoch)
+    lacks_journal_logs = is_coordinated(new.configs) and not journal_logs
+    if lacks_journal_logs and await connection.scalar(_WAS_LEFT_OUT, {"topic_id": topic_id}):
         raise PreconditionError(
             f"topic id {new.topic_id} was deleted before the database was rebuilt, and its offsets"
             " would start at 0 again; create the topic under a new id",
@@ -181,11 +186,10 @@ async def has_given_id(connection: AsyncConnection, topic_id: uuid.UUID) -> bool
 async def above_deleted(
     connection: AsyncConnection, partitions: Sequence[PartitionInfo]
 ) -> tuple[PartitionInfo, ...]:
-    """Returns new partitions of a topic with a given id, with leader epochs above those of any
-    deleted topic.
+    """Returns the new partitions with leader epochs above those of every deleted topic.
 
-    An erased topic may have had the id. Transaction coordinators remember positions in its logs,
-    which must not occur again.
+    This is for topics with a given id, which an erased topic may have had. Transaction coordinators
+    remember positions in the erased topic's logs, and those positions must not occur again.
     """
     lowest = (await connection.execute(select(cluster.c.deleted_leader_epoch))).scalar_one() + 1
     return tuple(
@@ -202,8 +206,11 @@ async def take_deletion_back(
     await connection.execute(_TAKE_BACK, values)
 
 
-async def _check_free(connection: AsyncConnection, new: NewTopic, topic_id: uuid.UUID) -> None:
-    if topic_id.int < _RESERVED:
+async def _check_id_is_free(
+    connection: AsyncConnection, new: NewTopic, topic_id: uuid.UUID
+) -> None:
+    """Raises if the topic id is reserved by Kafka or belongs to an existing topic."""
+    if topic_id.int < _RESERVED_IDS:
         raise _invalid(new, f"topic id {new.topic_id} is reserved")
     holder = await connection.scalar(select(topic.c.name).where(topic.c.topic_id == topic_id))
     if holder is not None:
@@ -213,7 +220,12 @@ async def _check_free(connection: AsyncConnection, new: NewTopic, topic_id: uuid
         )
 
 
-def _check_fits(new: NewTopic, row: _RemotePartitionRow, partitions: int) -> None:
+def _check_remote_partition_fits(new: NewTopic, row: _RemotePartitionRow, partitions: int) -> None:
+    """Raises unless a new topic with this many `partitions` can take over a remote partition.
+
+    The topic must have the same name and include the partition, whose deletion must not have
+    started.
+    """
     if row.topic != new.name:
         raise _invalid(
             new, f"remote segments of topic id {new.topic_id} were written as {row.topic!r}"
@@ -236,6 +248,10 @@ def _check_fits(new: NewTopic, row: _RemotePartitionRow, partitions: int) -> Non
 
 
 def _check_log_fits(new: NewTopic, number: int, partitions: int) -> None:
+    """Raises unless a new topic can take over the log that partition `number` has in the journal.
+
+    The topic must be coordinated, and its count of `partitions` must include that partition.
+    """
     if not is_coordinated(new.configs):
         raise refusal(
             DISKLESS_MODE,

@@ -1,4 +1,4 @@
-"""The cluster level in PostgreSQL."""
+"""Stores the cluster level, a version number that says which newer forms of data may be stored."""
 
 from collections.abc import Sequence
 
@@ -26,6 +26,8 @@ class SqlLevelStore:
         return await self._database.read(load_brokers)
 
     async def raise_level(self, level: int) -> int:
+        """Raises the level unless a registered broker is below it, and returns the stored level."""
+
         async def work(connection: AsyncConnection) -> int:
             # A registration compares levels under this lock too.
             await change_log.begin(connection)

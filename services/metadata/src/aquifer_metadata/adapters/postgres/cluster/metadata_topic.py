@@ -1,4 +1,10 @@
-"""Creates the metadata topic and moves segment metadata to and from it."""
+"""Creates the metadata topic, and moves segment metadata between it and PostgreSQL.
+
+The *metadata topic* is a Kafka topic that holds the segment metadata instead of PostgreSQL. Its
+state, kept among its configs, goes from NEW or EXPORTING (from PostgreSQL) to ACTIVE, and then
+through IMPORTING (to PostgreSQL) to RETIRED. PostgreSQL takes segment writes only while the topic
+is absent or RETIRED.
+"""
 
 from dataclasses import replace
 from typing import Final
@@ -79,10 +85,16 @@ class SqlMetadataTopicStore:
         return await self._database.snapshot(work)
 
     async def create(self, new: NewTopic, *, validate_only: bool) -> None:
+        """Creates the metadata topic as NEW, for a cluster without segments.
+
+        Does nothing if the topic exists and is not RETIRED. Fails if PostgreSQL has the segment
+        metadata.
+        """
+
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             existing = await _find(connection)
-            if state_of(existing) is not TopicState.RETIRED:
+            if state_of(existing) is not TopicState.RETIRED:  # an absent topic counts as RETIRED
                 return
             if existing is not None or await connection.scalar(_HAS_METADATA):
                 raise wrong_backend(
@@ -98,6 +110,8 @@ class SqlMetadataTopicStore:
         await self._change(work)
 
     async def begin_export(self, new: NewTopic) -> None:
+        """Creates the metadata topic as EXPORTING, in place of any retired or half-exported one."""
+
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             if (existing := await _find(connection)) is not None:
@@ -117,6 +131,14 @@ class SqlMetadataTopicStore:
     async def set_state(
         self, topic_id: KafkaUuid, source: TopicState, target: TopicState, checksum: int | None
     ) -> None:
+        """Moves the metadata topic from the state `source` to `target`. Idempotent.
+
+        If `checksum` is given, PostgreSQL must match it: it is the sum of the partitions' versions
+        at the end of an export, and otherwise the number of segments.
+
+        Raises:
+            ConcurrentUpdateError: The topic is in neither state, or the checksum differs.
+        """
         check_transition(source, target)
 
         async def work(connection: AsyncConnection) -> None:
@@ -137,6 +159,7 @@ class SqlMetadataTopicStore:
     async def deletion(
         self, tip: TopicIdPartition
     ) -> tuple[RemotePartitionDeleteState | None, int]:
+        """Returns a remote partition's deletion state and version; (None, 0) if it is unknown."""
         columns = remote_log_partition.c
         query = select(columns.delete_state, columns.version).filter_by(**partition_key(tip).values)
         rows = await self._database.rows(query)
@@ -144,6 +167,7 @@ class SqlMetadataTopicStore:
         return None if state is None else RemotePartitionDeleteState(state), version
 
     async def partitions(self) -> list[tuple[TopicIdPartition, int, int]]:
+        """Returns the cluster's remote partitions, each with its version and highest leader epoch."""
         return [
             (
                 TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition),
@@ -156,6 +180,11 @@ class SqlMetadataTopicStore:
     async def replace(
         self, topic_id: KafkaUuid, state: TopicState, page: PartitionSnapshot
     ) -> None:
+        """Stores in PostgreSQL one page of a partition's metadata from the metadata topic.
+
+        A page without segments erases the partition's rows and sets its offsets. Other pages add
+        their segments. The metadata topic must still have `topic_id` and be in `state`.
+        """
         tip = page.topic_id_partition
         if state not in (TopicState.ACTIVE, TopicState.IMPORTING):
             raise InvalidRequestError(f"metadata cannot be replaced in state {state}")
@@ -185,11 +214,20 @@ class SqlMetadataTopicStore:
         await self._database.write(work)
 
     async def _insert(self, changes: ClusterTransaction, new: NewTopic, state: TopicState) -> None:
-        live = sum(
+        """Stores the metadata topic in `state`, and finishes the cluster transaction.
+
+        Its replication factor is lowered to the number of live brokers with disks and to the
+        configured maximum. Its configs record the factor that was asked for.
+        """
+        live_brokers = sum(
             broker.alive and not broker.is_stateless
             for broker in await load_brokers(changes.connection)
         )
-        factor = min(new.replication_factor, live, self._defaults.max_replication_factor or live)
+        factor = min(
+            new.replication_factor,
+            live_brokers,
+            self._defaults.max_replication_factor or live_brokers,
+        )
         partitions = await PartitionFactory(self._defaults).of_new(
             changes.connection, replace(new, replication_factor=max(1, factor))
         )
@@ -211,6 +249,7 @@ async def _find(connection: AsyncConnection) -> TopicInfo | None:
 
 
 async def _check_name(connection: AsyncConnection, name: str) -> None:
+    """Raises unless `name` is a legal topic name that collides with no existing topic."""
     check_topic_name(name)
     if await connection.scalar(
         select(exists().where(topic.c.collision_name == collision_name(name)))
@@ -224,6 +263,7 @@ async def _check_name(connection: AsyncConnection, name: str) -> None:
 async def _lock_state(
     connection: AsyncConnection, topic_id: KafkaUuid, *expected: TopicState
 ) -> str:
+    """Locks the metadata topic's row and returns its state, which must be one of `expected`."""
     query = select(topic.c.configs[STATE_CONFIG].astext).where(
         topic.c.topic_id == to_uuid(topic_id)
     )
@@ -234,6 +274,7 @@ async def _lock_state(
 
 
 async def _reset(connection: AsyncConnection, page: PartitionSnapshot, now_ms: int) -> None:
+    """Deletes a partition's segments and their history, and stores the offsets that `page` has."""
     key = partition_key(page.topic_id_partition).values
     await connection.execute(
         update(remote_log_partition)
