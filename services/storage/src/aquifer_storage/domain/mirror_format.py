@@ -23,7 +23,12 @@ _POSITION: Final = ContentPosition(kind=ContentKind.JOURNAL_ROUNDS, number=0)
 
 @dataclass(frozen=True, slots=True)
 class StoredRounds:
-    """The content of an object. With a `key`, the `body` is encrypted."""
+    """The content of a mirror object: rounds of the coordinator's journal.
+
+    Attributes:
+        body: The rounds, encrypted if there is a `key`.
+        key: The object's data key, wrapped with a key of the ring.
+    """
 
     body: bytes
     key: WrappedKey | None = None
@@ -47,10 +52,10 @@ class StoredRounds:
 
     @classmethod
     def decode(cls, object_key: str, stored: bytes) -> Self:
-        """Parses an object, which errors name by its key.
+        """Checks and parses a mirror object, without decrypting it. `object_key` is for errors.
 
         Raises:
-            CorruptDataError: It is damaged.
+            CorruptDataError: The object is damaged.
             PreconditionError: A later release wrote it (SCHEMA_MISMATCH).
         """
         data = stored[:-_CRC_BYTES]

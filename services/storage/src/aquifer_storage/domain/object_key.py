@@ -1,4 +1,8 @@
-"""Keys of the objects of a segment."""
+"""Keys of the objects of a segment.
+
+Below the store's prefix, a key is `<topic>-<topic id>/<partition>/<start offset>-<segment id>` and
+a suffix. The key without its suffix is the segment's *base*.
+"""
 
 import re
 from dataclasses import dataclass
@@ -113,7 +117,10 @@ def keys_of_manifest(manifest_key: str) -> SegmentKeys:
 
 
 def may_begin_key(start: str) -> bool:
-    """Whether the key of a segment, a WAL file or an internal object can begin like this, below the store's prefix."""
+    """Returns whether `start` can be the beginning of one of Aquifer's keys.
+
+    Those are the keys of segments, WAL files and internal objects, without the store's prefix.
+    """
     first, slash, _ = start.partition("/")
     # A key that is too long for the store is split inside the topic's folder.
     if not slash or len(first) > _MAX_TOPIC_LENGTH:

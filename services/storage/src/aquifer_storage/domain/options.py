@@ -77,7 +77,7 @@ class StorageOptions:
 
     def __post_init__(self) -> None:
         for topic in (TopicOptions(), *self.topics.values()):
-            self._merged(topic)
+            self._merged(topic)  # `ChunkOptions` validates the merged values.
         if self.parallel_parts is not None and self.parallel_parts < 1:
             raise _refused("number of parallel parts", self.parallel_parts, "at least 1")
         if not 0 < self.part_size_bytes <= self.upload_budget_bytes:

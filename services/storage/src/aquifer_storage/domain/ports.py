@@ -93,17 +93,17 @@ class ObjectStore(Protocol):
         After a lost response, an object that holds exactly these bytes counts as written.
 
         Args:
-            sha256: their hex SHA-256 if known, to avoid recomputing it.
+            sha256: The hex SHA-256 of `data` if known, to avoid recomputing it.
         """
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
-        """Replace an object; `Written.NOT` if it has changed or is missing.
+        """Replace an object if its content is still `found`; otherwise return `Written.NOT`.
 
-        A lost response is handled as in `create`. Without conditional writes, the object is checked
-        just before.
+        After a lost response, an object that holds exactly `data` counts as written. In a store
+        without conditional writes, the content is compared just before the write.
 
         Args:
-            found: the expected current content; must be small.
+            found: The expected current content; must be small.
         """
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload: ...
@@ -153,10 +153,10 @@ class PromptWriter(Protocol):
     """Writes objects that a producer waits for."""
 
     async def create(self, key: str, data: bytes) -> Written:
-        """Like `ObjectStore.create`, but a late request is sent again.
+        """Write a new object unless it exists, and send a second request if the first is slow.
 
-        `Written.NOT` may mean that the other request has written the object. That one may also take
-        effect long after the call.
+        `Written.NOT` may mean that the other of the two requests has written the object. The slower
+        request may also take effect long after the call.
         """
 
 

@@ -1,5 +1,10 @@
-"""The running cluster's side of its owner record: it answers challenges, and stops writing once
-another database owns the cluster.
+"""The running cluster's side of its owner record.
+
+The *owner record* is an object in the store that says which database owns a cluster. It identifies
+the database by a metadata version, which only a rebuild raises by `RESTORE_VERSION_GAP`. Its
+*holder* is the storage process that vouches that the cluster is running. A recovery sets a
+*challenge* in the record, and a running cluster answers by clearing it. Once another database owns
+the cluster, this process is *fenced* and stops writing.
 
 An idle cluster only reads the record. It is written when the cluster starts or stops, and when a
 recovery asks.
@@ -58,17 +63,18 @@ class ClusterOwner:
         self._lock = asyncio.Lock()
         self._has_result = False
         self._state: OwnerState | None = None
+        # The id of the cluster whose record names this process as its holder.
         self._held: str | None = None
         self._trusted_until_s = 0.0
         self._topics: LRUCache[KafkaUuid, SegmentOwner] = LRUCache(_CACHED_TOPICS)
         self.fenced: str | None = None
 
     async def require(self) -> None:
-        """Returns if this database owns its cluster.
+        """Raises unless this database owns its cluster. An old result is first read again.
 
         Raises:
-            PreconditionError: it does not (STORE_MISMATCH).
-            UnavailableError: the store is unavailable, or metadata has never answered.
+            PreconditionError: The database does not own the cluster (STORE_MISMATCH).
+            UnavailableError: The store is unavailable, or metadata has never answered.
         """
         if not self._has_result:
             await self.refresh()
@@ -79,14 +85,21 @@ class ClusterOwner:
             raise PreconditionError(self.fenced, reason=ErrorReason.STORE_MISMATCH)
 
     async def refresh(self) -> None:
-        """Compares the record with metadata, and records whether the cluster is running."""
+        """Compares the owner record with metadata, and records whether the cluster is running.
+
+        A new database is first told whether the store already belongs to other clusters.
+        """
         async with self._lock:
             state = await self._metadata.owner()
             if state.is_new:
-                stored = await self._clusters.ids()
-                is_used = bool(stored) and state.cluster_id not in stored
-                await self._metadata.admit(state.cluster_id, store_is_used=is_used)
-                state = replace(state, is_new=False, running=state.running and not is_used)
+                stored_cluster_ids = await self._clusters.ids()
+                is_used_by_others = (
+                    bool(stored_cluster_ids) and state.cluster_id not in stored_cluster_ids
+                )
+                await self._metadata.admit(state.cluster_id, store_is_used=is_used_by_others)
+                state = replace(
+                    state, is_new=False, running=state.running and not is_used_by_others
+                )
             if state != self._state:
                 self._topics.clear()
             self._state = state
@@ -98,7 +111,11 @@ class ClusterOwner:
                 await self._hold(state, stored_record)
 
     async def of_topic(self, topic_id: KafkaUuid) -> SegmentOwner | None:
-        """The owner to record in a topic's segments; None if metadata cannot say."""
+        """Returns the owner to write into the manifests of a topic's segments.
+
+        A topic that the cluster does not have is Apache Kafka's (`external`). Returns None if
+        metadata fails.
+        """
         if cached := self._topics.get(topic_id):
             return cached
         try:
@@ -111,9 +128,11 @@ class ClusterOwner:
         return owner
 
     async def close(self) -> None:
-        """Records a stop, unless the cluster is known to run on.
+        """Gives up holding the owner record, because this process is shutting down.
 
-        Best effort: without it, a recovery only waits longer.
+        The record then says that the cluster has stopped, or has a vacant holder if metadata says
+        that the cluster still runs. Errors are ignored, because they only make a recovery wait
+        longer.
         """
         if self._held is None:
             return
@@ -128,6 +147,11 @@ class ClusterOwner:
                 await self._release(self._held, successor)
 
     async def _read(self, state: OwnerState) -> StoredRecord | None:
+        """Reads and returns the owner record, and updates `fenced` from it.
+
+        It first claims the record for a rebuilt database if that is this process's task. A corrupt
+        record fences the process.
+        """
         started_s = self._clock.monotonic_s()
         stored: StoredRecord | None = None
         try:
@@ -140,6 +164,7 @@ class ClusterOwner:
             fenced = None if stored is None else _refusal(state, stored.record)
         except CorruptSegmentError as error:
             fenced = error.message
+        # A concurrent refresh may have got a newer state, whose result must stand.
         if state is self._state:
             if fenced and not self.fenced:
                 logger.error("cluster_not_owned", error=fenced)
@@ -148,18 +173,24 @@ class ClusterOwner:
         return stored
 
     def _may_claim(self, state: OwnerState, record: OwnerRecord) -> bool:
-        """Whether to claim the record for a caller of `RestoreCluster` that does not do so itself.
+        """Returns whether this process should make a rebuilt database the record's owner.
 
-        If this process is the holder, it was serving the database that has been replaced.
+        `storage_claims` is set if the caller of `RestoreCluster` does not claim the record itself.
+        The record must have no holder, or this process as its holder. In the second case this
+        process was serving the database that has been replaced.
         """
         is_newer = state.version - record.version >= RESTORE_VERSION_GAP
         return state.storage_claims and is_newer and record.holder in ("", self._id)
 
     async def _hold(self, state: OwnerState, stored: StoredRecord | None) -> None:
+        """Becomes the record's holder if it has none, or to answer a recovery's challenge.
+
+        The new record has no challenge, which tells the recovery that the cluster is running.
+        """
         if stored is not None and stored.record.challenged:
             # The brokers may have stopped, and the challenge been made, since `state` was read.
-            again = await self._metadata.owner()
-            if not again.running or again.cluster_id != state.cluster_id:
+            current_state = await self._metadata.owner()
+            if not current_state.running or current_state.cluster_id != state.cluster_id:
                 return
             logger.warning("recovery_refused", cause="this cluster is running")
         elif stored is not None and stored.record.holder not in ("", _VACANT):
@@ -173,10 +204,11 @@ class ClusterOwner:
         await self._records.write(state.cluster_id, record, stored)
 
     async def _release(self, cluster_id: str, successor: str = "") -> None:
-        """Records that the cluster has stopped.
+        """Replaces this process as the holder with `successor`; "" means that the cluster has stopped.
 
-        Only the holder may, since a copy of the database has no brokers even while the original
-        runs.
+        Only the holder may do so, since a copy of the database has no brokers even while the
+        original runs. If the record has changed meanwhile, `_held` stays set, so that the next
+        refresh retries.
         """
         with suppress(CorruptSegmentError):
             stored = await self._records.read(cluster_id)
@@ -188,6 +220,7 @@ class ClusterOwner:
 
 
 def _refusal(state: OwnerState, record: OwnerRecord) -> str | None:
+    """Returns the cause and remedy if the record belongs to a later or an earlier database."""
     if record.version - state.version >= RESTORE_VERSION_GAP:
         return (
             f"cluster {state.cluster_id} was recovered into another database, so nothing is "

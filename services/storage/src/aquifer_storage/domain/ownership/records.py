@@ -62,10 +62,10 @@ class OwnerRecords:
         ]
 
     async def read(self, cluster_id: str) -> StoredRecord | None:
-        """A cluster's record, if it has one.
+        """Returns a cluster's owner record, or None if it has none.
 
         Raises:
-            CorruptSegmentError: it is malformed.
+            CorruptSegmentError: The record is malformed.
         """
         key = self._key(cluster_id)
         try:
@@ -87,7 +87,10 @@ class OwnerRecords:
         return StoredRecord(record=record, data=data)
 
     async def write(self, cluster_id: str, record: OwnerRecord, found: StoredRecord | None) -> bool:
-        """Writes a record unless it has changed since it was `found`."""
+        """Writes a record if the stored one is still `found`, and returns whether it did.
+
+        If `found` is None, no record may exist yet.
+        """
         key = self._key(cluster_id)
         # After a lost response, equal bytes count as our own write. The random id keeps another
         # writer from sending the same bytes.

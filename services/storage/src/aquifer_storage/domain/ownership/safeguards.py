@@ -1,9 +1,13 @@
 """Keeps a process from changing a store with fewer safeguards than others have used there.
 
-Encryption and the trash are settings of each process, so one replica with an older configuration
-would write plain text or delete for good. Every process therefore records its safeguards in the
-store, and the record travels with a copy of the bucket. It also has the fingerprint of each key,
-because another key under a used id cannot read what the first has encrypted.
+A *safeguard* is a key ring, server-side encryption, or a metadata service, which the trash needs.
+These are settings of each process, so one instance with an older configuration would write plain
+text or delete for good. Every process therefore records its safeguards in the store, and the record
+travels with a copy of the bucket. An operator can *waive* a safeguard, which removes it from the
+record.
+
+The record also has the fingerprint of each key of the ring, because another key under a used id
+cannot read what the first has encrypted.
 """
 
 import asyncio
@@ -65,7 +69,7 @@ class Safeguards:
         self.refusal: str | None = None
 
     async def require(self) -> None:
-        """Returns if the store may be changed. Only the first call that succeeds makes a request.
+        """Raises unless the store may be changed. Only the first call that succeeds makes a request.
 
         Raises:
             PreconditionError: This process lacks a safeguard of the store (STORE_MISMATCH).
@@ -81,9 +85,11 @@ class Safeguards:
             raise PreconditionError(self.refusal, reason=ErrorReason.STORE_MISMATCH)
 
     async def refresh(self, *, records: bool = False) -> None:
-        """Compares again. From the first call with `records` on, it adds new keys.
+        """Compares this process's safeguards and keys with the store's record, and updates `refusal`.
 
-        Only that call adds the safeguards, so that a waiver stands.
+        The first accepted call with `records` also writes this process's safeguards and key
+        fingerprints to the record. Later calls add only the fingerprints of new keys, so that a
+        waived safeguard does not return.
         """
         async with self._lock:
             try:
@@ -91,13 +97,17 @@ class Safeguards:
             except ValueError:
                 self._refuse(f"{self._key} in the store is corrupt; restore or delete that object")
                 return
-            keys = await self._ring.fingerprints() if self._ring else {}
-            self._refuse(_refusal(_Record(self._own, keys), recorded))
+            own_fingerprints = await self._ring.fingerprints() if self._ring else {}
+            self._refuse(_refusal(_Record(self._own, own_fingerprints), recorded))
             if self.refusal or not (records or self._is_recorded):
                 return
             safeguards = recorded.safeguards if self._is_recorded else self._own
-            known = {**keys, **recorded.keys} if Safeguard.KEY_RING in safeguards else recorded.keys
-            if (wanted := _Record(safeguards, known)) != recorded:
+            fingerprints = (
+                {**own_fingerprints, **recorded.keys}
+                if Safeguard.KEY_RING in safeguards
+                else recorded.keys
+            )
+            if (wanted := _Record(safeguards, fingerprints)) != recorded:
                 await self._write(wanted)
             self._is_recorded = True
 
@@ -115,7 +125,7 @@ class Safeguards:
         self.refusal = refusal
 
     async def _read(self) -> _Record:
-        """Raises `ValueError` if the record is corrupt."""
+        """Returns the store's record, empty if there is none. Raises `ValueError` if it is corrupt."""
         try:
             document = json.loads(await self._objects.get(self._key))
             keys = dict(document.get("keys", {}))
@@ -135,6 +145,10 @@ class Safeguards:
 
 
 def _refusal(own: _Record, recorded: _Record) -> str | None:
+    """Returns the cause and remedy if this process may not change the store, and otherwise None.
+
+    It may not if it lacks a recorded safeguard, or has a different key under a recorded key id.
+    """
     for lacking in sorted(recorded.safeguards - own.safeguards):
         if lacking not in _REMEDIES:
             return f"the store needs the safeguard {lacking!r} of a later release; upgrade this process"

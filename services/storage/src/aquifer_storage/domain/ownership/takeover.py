@@ -1,6 +1,9 @@
 """A recovery's side of an owner record: it proves that the cluster has stopped, then claims it.
 
-The proof is an unanswered challenge, timed by this process alone, so no clocks are compared.
+The *owner record* is an object in the store that says, by a metadata version, which database owns a
+cluster. Its *holder* is the storage process that vouches that the cluster is running. The recovery
+sets a *challenge* in the record, which a running cluster clears. The proof is an unanswered
+challenge, timed by this process alone, so no clocks are compared.
 """
 
 import asyncio
@@ -38,39 +41,46 @@ class Takeover:
         self.read_only = read_only
 
     async def await_stopped(self, cluster_id: str) -> int:
-        """Returns the version in the record, or 0, once the cluster is known not to be running.
+        """Waits until the cluster is known not to be running, and returns the record's version.
+
+        A record with a holder is challenged. If the challenge stays unanswered for longer than the
+        holder trusts its last read, the holder is removed. Returns 0 if there is no record, or if
+        this service is read-only.
 
         Raises:
-            PreconditionError: it is running.
+            PreconditionError: The cluster has answered the challenge, so it is running.
         """
         if self.read_only:
             return 0
         await self._refresh_owner()
-        silent_at_s: float | None = None
+        answer_deadline_s: float | None = None
         while True:
-            asked_s = self._clock.monotonic_s()
+            read_at_s = self._clock.monotonic_s()
             stored = await self._records.read(cluster_id)
             if stored is None:
                 return 0
             record = stored.record
             if not record.holder:
                 return record.version
-            if silent_at_s is None:
+            if answer_deadline_s is None:
                 challenge = replace(record, challenged=True)
                 if record.challenged or await self._records.write(cluster_id, challenge, stored):
                     wait_s = (TRUSTED_INTERVALS + 1) * record.interval_ms / 1000
-                    silent_at_s = self._clock.monotonic_s() + wait_s
+                    answer_deadline_s = self._clock.monotonic_s() + wait_s
             elif not record.challenged:
                 raise _refused(f"cluster {cluster_id} is running on this bucket")
-            elif asked_s >= silent_at_s:
+            elif read_at_s >= answer_deadline_s:
                 await self._records.write(cluster_id, OwnerRecord(version=record.version), stored)
             await asyncio.sleep(_POLL_S)
 
     async def claim(self, cluster_id: str, version: int) -> None:
-        """Records the restored database as the owner.
+        """Records the restored database, which has metadata version `version`, as the cluster's owner.
+
+        The record must be absent, or have no holder and belong to an earlier database. Each rebuild
+        raises the version by `RESTORE_VERSION_GAP`.
 
         Raises:
-            PreconditionError: the cluster was started or recovered since `await_stopped`.
+            PreconditionError: The cluster was started or recovered since `await_stopped`.
         """
         if self.read_only:
             return
@@ -85,9 +95,9 @@ class Takeover:
         await self._refresh_owner()
 
     async def _refresh_owner(self) -> None:
-        """Refreshes this process's view, since it may be the holder.
+        """Makes this process's `ClusterOwner` read the record again, since it may be the holder.
 
-        After a failure, its next periodic check does so.
+        An error is ignored, because its next periodic check does the same.
         """
         if self._owner is not None:
             with suppress(AquiferError):

@@ -34,13 +34,15 @@ class ChunkBatches:
         self._boundaries: list[tuple[int, int]] = []
 
     def choose(self, fetch_offset: int, max_bytes: int, *, min_one_batch: bool) -> BatchRange:
-        """Choose the batches from the one that holds an offset, or the next, as many as fit.
+        """Returns the byte range of as many whole batches as fit in `max_bytes`.
+
+        The range starts at the batch that holds `fetch_offset`, or at the next one if none does.
 
         Args:
-            min_one_batch: choose the first batch even when it is larger.
+            min_one_batch: Include the first batch even if it is larger than `max_bytes`.
 
         Raises:
-            CorruptRecordError: the chunk does not consist of batches.
+            CorruptRecordError: The chunk does not consist of batches.
         """
         start = self._start(fetch_offset)
         size_bytes = len(self._chunk)
@@ -52,9 +54,10 @@ class ChunkBatches:
         return BatchRange(start, end)
 
     def _start(self, fetch_offset: int) -> int:
-        """Position of the first batch that reaches an offset."""
-        known = bisect_right(self._boundaries, (fetch_offset, len(self._chunk))) - 1
-        position = self._boundaries[known][1] if known >= 0 else 0
+        """Returns the position of the first batch that reaches an offset, or the chunk's end."""
+        # The last indexed boundary whose offset is at most `fetch_offset`; -1 if there is none.
+        boundary_index = bisect_right(self._boundaries, (fetch_offset, len(self._chunk))) - 1
+        position = self._boundaries[boundary_index][1] if boundary_index >= 0 else 0
         for last_offset, end in self._scan_and_index(position):
             if last_offset >= fetch_offset:
                 return position
@@ -62,14 +65,18 @@ class ChunkBatches:
         return position
 
     def _last_boundary(self, start: int, limit: int) -> int:
-        """Last boundary of batches up to a limit."""
-        known = bisect_right(self._boundaries, limit, key=lambda boundary: boundary[1]) - 1
-        position = max(start, self._boundaries[known][1]) if known >= 0 else start
+        """Returns the last position between `start` and `limit` at which a batch ends, or `start`.
+
+        The position is added to the index, because the reader's next fetch will probably start
+        there.
+        """
+        boundary_index = bisect_right(self._boundaries, limit, key=lambda boundary: boundary[1]) - 1
+        position = max(start, self._boundaries[boundary_index][1]) if boundary_index >= 0 else start
         last_offset = None
-        for walked, end in self._scan_and_index(position):
+        for batch_last_offset, end in self._scan_and_index(position):
             if end > limit:
                 break
-            position, last_offset = end, walked
+            position, last_offset = end, batch_last_offset
         if last_offset is not None:
             self._add_boundary(last_offset + 1, position)
         return position
@@ -84,7 +91,7 @@ class ChunkBatches:
             yield last_offset, end
 
     def _walk(self, position: int) -> Iterator[tuple[int, int]]:
-        """Last offset and end of each batch from a boundary on."""
+        """Yields the last offset and the end position of each batch, from the one at `position` on."""
         chunk, size_bytes, unpack = self._chunk, len(self._chunk), _HEADER.unpack_from
         while position < size_bytes:
             if position + BATCH_HEADER_BYTES > size_bytes:

@@ -82,7 +82,11 @@ class ChunkCache:
         return entry
 
     def add_ahead(self, key: ChunkKey, size_bytes: int) -> ChunkEntry | None:
-        """Add an entry for prefetching; None if there is no space."""
+        """Adds an entry for a chunk to prefetch, and charges its bytes at once.
+
+        Returns None if requested chunks are waiting for space, if prefetches in progress would fill
+        more than half the cache, or if eviction cannot make room.
+        """
         if self._waiting or self.prefetching_bytes + size_bytes > self.capacity_bytes // 2:
             return None
         if not self._make_room(size_bytes):
@@ -94,7 +98,7 @@ class ChunkCache:
         return entry
 
     async def wait_for_room(self, entry: ChunkEntry) -> None:
-        """Wait for space and charge the chunk's bytes."""
+        """Waits, in FIFO order, until the chunk fits, and charges its bytes to the cache."""
         if not self._waiting and self._make_room(entry.size_bytes):
             self._occupy(entry)
             return
@@ -144,32 +148,38 @@ class ChunkCache:
         self._admit_waiters()
 
     def _make_room(self, size_bytes: int) -> bool:
-        """Evict what is not in use, if that makes enough room."""
-        lacking = self.used_bytes + size_bytes - self.capacity_bytes
-        if lacking <= 0:
+        """Evicts loaded, unpinned chunks until `size_bytes` fit, and returns whether that succeeded.
+
+        Nothing is evicted if it would not make enough room, unless it empties the cache, which
+        admits a chunk of any size. Prefetched chunks that have not been read (`is_awaited`) are
+        evicted last. Those that were passed over move to the end of the LRU order and lose that
+        protection.
+        """
+        lacking_bytes = self.used_bytes + size_bytes - self.capacity_bytes
+        if lacking_bytes <= 0:
             return True
         victims = []
-        spared: deque[ChunkEntry] = deque()
+        unread_prefetched: deque[ChunkEntry] = deque()
         for entry in self._entries.values():
-            if lacking <= 0:
+            if lacking_bytes <= 0:
                 break
             if not entry.has_room or not entry.loaded.done() or entry.pins:
                 continue
             if entry.is_awaited:
-                spared.append(entry)
+                unread_prefetched.append(entry)
             else:
                 victims.append(entry)
-                lacking -= entry.size_bytes
-        while lacking > 0 and spared:
-            victims.append(spared.popleft())
-            lacking -= victims[-1].size_bytes
-        left_bytes = self.used_bytes - sum(victim.size_bytes for victim in victims)
-        if lacking > 0 and left_bytes:
+                lacking_bytes -= entry.size_bytes
+        while lacking_bytes > 0 and unread_prefetched:
+            victims.append(unread_prefetched.popleft())
+            lacking_bytes -= victims[-1].size_bytes
+        remaining_bytes = self.used_bytes - sum(victim.size_bytes for victim in victims)
+        if lacking_bytes > 0 and remaining_bytes:
             return False
         for victim in victims:
             self._drop(victim)
             self._release_if_done(victim)
-        for entry in spared:
+        for entry in unread_prefetched:
             entry.is_awaited = False
             self._entries.move_to_end(entry.key)
         return True

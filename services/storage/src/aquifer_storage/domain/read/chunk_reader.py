@@ -1,4 +1,13 @@
-"""Reads verified chunks from memory or the store, with read-ahead."""
+"""Reads verified chunks from memory or the store, with read-ahead.
+
+`number` is a chunk's index in its segment, and a *position* is a byte position in the segment's
+original log. A chunk is *demanded* if a caller waits for it, and *prefetched* otherwise. A *seek*
+is a read that continues no earlier one.
+
+A `ReadPlan` says what to load along with a chunk, in distances from `origin`, the position where
+that chunk ends. A missing chunk within `trigger_bytes` starts a request of about `request_bytes`,
+and loading stops at about `limit_bytes`. A `hint` is the next segment, if the caller knows it.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
@@ -67,17 +76,18 @@ class ChunkReader:
         likely_bytes: int = 0,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncIterator[LoadedChunk]:
-        """Pin a chunk for the duration of the context.
+        """Loads a chunk if necessary, starts read-ahead, and keeps the chunk cached during the block.
 
         Args:
-            wanted_end: position in the log up to which the caller will read, exclusive.
-            is_bounded: the caller wants nothing after that position.
-            likely_bytes: what it will probably ask for next. A seek loads that with the same request.
-            next_segment: the segment after this one, if known.
+            wanted_end: The position in the log up to which the caller will read, exclusive.
+            is_bounded: The caller wants nothing after `wanted_end`.
+            likely_bytes: How much the caller will probably ask for after `wanted_end`. A seek loads
+                those bytes with the same request.
+            next_segment: The segment after this one, if known.
 
         Raises:
-            CorruptSegmentError: the stored bytes are corrupt.
-            RemoteResourceNotFoundError: the `.log` object is not in the store.
+            CorruptSegmentError: The stored bytes are corrupt.
+            RemoteResourceNotFoundError: The `.log` object is not in the store.
         """
         wanted_bytes = max(0, wanted_end - segment.end_position(number))
         plan = self._read_ahead.plan(
@@ -89,6 +99,7 @@ class ChunkReader:
             is_cached=self.cache.find(segment.key(number)) is not None,
         )
         if not self._has_spare_requests():
+            # A seek is normally split into several small requests. Use full-size ones instead.
             plan = plan._replace(request_bytes=self._options.read_size_bytes)
         if plan.is_seek and self._options.read_ahead_bytes:
             plan = plan._replace(limit_bytes=max(plan.limit_bytes, wanted_bytes + likely_bytes))
@@ -106,15 +117,18 @@ class ChunkReader:
     async def load(
         self, segment: ReadableSegment, numbers: Sequence[int], memory_bytes: int
     ) -> int:
-        """Preload the first of some adjacent chunks with at most one request: into `memory_bytes`
-        of memory, else to disk.
+        """Preloads the leading chunks of `numbers`, which are adjacent, with at most one request.
+
+        The chunks go into memory, up to about `memory_bytes`. If none fits, they go to the disk
+        cache.
 
         Returns:
-            The number of leading chunks now cached; 0 if memory and disk are both full.
+            The number of leading chunks now cached; 0 if memory is full and there is no disk cache.
 
         Raises:
-            CorruptSegmentError, RemoteResourceNotFoundError, RemoteStorageUnavailableError: as
-                `open`.
+            CorruptSegmentError: The stored bytes are corrupt.
+            RemoteResourceNotFoundError: The `.log` object is not in the store.
+            RemoteStorageUnavailableError: The store does not respond.
         """
         entry = self.cache.find(segment.key(numbers[0]))
         size_bytes = min(memory_bytes, self._options.read_size_bytes)
@@ -159,13 +173,17 @@ class ChunkReader:
         return entry
 
     def _overtake(self, segment: ReadableSegment, number: int, plan: ReadPlan) -> None:
-        """Request the chunks of a seek separately if they are behind others in a read-ahead request."""
-        before = self.cache.find(segment.key(number - 1))
-        if before is None or not before.is_prefetching:
+        """Requests a seek's chunks again if they wait behind earlier chunks in a read-ahead request.
+
+        That is assumed if the preceding chunk is still being prefetched too. Whichever request
+        delivers a chunk first completes its entry.
+        """
+        preceding = self.cache.find(segment.key(number - 1))
+        if preceding is None or not preceding.is_prefetching:
             return
-        last = segment.end_position(number) - 1
+        last_position = segment.end_position(number) - 1
         numbers = segment.table.chunks_between(
-            last, last + min(plan.limit_bytes, self._options.read_size_bytes)
+            last_position, last_position + min(plan.limit_bytes, self._options.read_size_bytes)
         )
         cached = (self.cache.find(segment.key(number)) for number in numbers)
         entries = [entry for entry in cached if entry is not None and entry.is_prefetching]
@@ -184,7 +202,16 @@ class ChunkReader:
         hint: RemoteLogSegmentMetadata | None = None,
         depth: int = 0,
     ) -> None:
-        """Request what a plan lacks, for a reader at position `origin` (negative in an earlier segment)."""
+        """Starts requests for the missing chunks within the plan's trigger distance.
+
+        If the reader is sequential or gave a hint, and the plan reaches past this segment, it
+        continues in the next one, for at most `_SEGMENTS_AHEAD` segments.
+
+        Args:
+            origin: The reader's position relative to this segment's start. It is negative while the
+                reader is still in an earlier segment.
+            depth: How many segments this one is ahead of the reader's.
+        """
         table = segment.table
         numbers = table.chunks_between(max(origin, 0), origin + plan.trigger_bytes - 1)
         for number in self.cache.missing(segment.metadata.segment_id.id, numbers):
@@ -194,15 +221,20 @@ class ChunkReader:
             if not entries:
                 return
             self._begin(self._read(segment, entries), entries)
-        origin -= table.data_size_bytes
-        may_cross = self._options.read_ahead_bytes and (plan.is_sequential or hint is not None)
-        if may_cross and origin + plan.limit_bytes > 0 and depth < _SEGMENTS_AHEAD:
-            cross = partial(self._prefetch, origin=origin, plan=plan, depth=depth + 1)
-            if (following := self._following.find(segment.metadata, hint, cross)) is not None:
-                cross(following)
+        origin -= table.data_size_bytes  # From here on it is relative to the next segment.
+        may_enter_next = self._options.read_ahead_bytes and (plan.is_sequential or hint is not None)
+        if may_enter_next and origin + plan.limit_bytes > 0 and depth < _SEGMENTS_AHEAD:
+            prefetch_in_next = partial(self._prefetch, origin=origin, plan=plan, depth=depth + 1)
+            if (
+                next_segment := self._following.find(segment.metadata, hint, prefetch_in_next)
+            ) is not None:
+                prefetch_in_next(next_segment)
 
     def _reserve(self, segment: ReadableSegment, first: int, end: int) -> list[ChunkEntry]:
-        """Add entries for adjacent missing chunks that start before a position, while the cache has space."""
+        """Adds and returns prefetch entries for the chunks from number `first` up to position `end`.
+
+        It stops early at a chunk that is already cached or loading, or when the cache has no space.
+        """
         entries: list[ChunkEntry] = []
         for number in range(first, len(segment.table)):
             key = segment.key(number)
@@ -245,11 +277,16 @@ class ChunkReader:
             self._fail(entries, error)
 
     async def _read_all(self, segment: ReadableSegment, entries: list[ChunkEntry]) -> None:
+        """Reads the entries' chunks, and completes or fails each cache entry as its chunk arrives.
+
+        Raises:
+            RemoteStorageUnavailableError: The store's response ended before the last chunk.
+        """
         waiting = {entry.key.number: entry for entry in entries}
         async with aclosing(self._stored.read(segment, list(waiting))) as chunks:
             async for number, chunk in chunks:
                 entry = waiting.pop(number)
-                if entry.loaded.done():  # overtaken
+                if entry.loaded.done():  # Another request has delivered the chunk first.
                     continue
                 if isinstance(chunk, CorruptSegmentError):
                     self.cache.fail(entry, chunk)
@@ -271,17 +308,20 @@ class ChunkReader:
 
 
 def _request_end(segment: ReadableSegment, first: int, origin: int, plan: ReadPlan) -> int:
-    """Returns the position where a request ends.
+    """Returns the position at which a request that starts with chunk `first` should end.
 
-    A short remainder of the segment is included, which saves a request.
+    Normally that is after `request_bytes`, or at the plan's limit if that comes first. Two kinds of
+    request are longer. The last request of a seek runs on to the plan's limit. A sequential
+    reader's request includes the rest of the segment if that is under a third of the request's
+    size, which saves a request.
     """
-    start, size_bytes = segment.table.start_position(first), segment.table.data_size_bytes
+    start, segment_bytes = segment.table.start_position(first), segment.table.data_size_bytes
     end = min(start + plan.request_bytes, origin + plan.limit_bytes)
     if plan.is_seek and end > start:
-        last = segment.table.chunks_between(start, end - 1)[-1]
-        if segment.end_position(last) >= origin + plan.trigger_bytes:
+        last_chunk = segment.table.chunks_between(start, end - 1)[-1]
+        if segment.end_position(last_chunk) >= origin + plan.trigger_bytes:
             return origin + plan.limit_bytes
-    return size_bytes if plan.is_sequential and 3 * (size_bytes - end) < end - start else end
+    return segment_bytes if plan.is_sequential and 3 * (segment_bytes - end) < end - start else end
 
 
 def _closing() -> RemoteStorageUnavailableError:

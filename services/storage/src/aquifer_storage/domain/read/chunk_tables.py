@@ -73,6 +73,11 @@ class ChunkTables:
             raise
 
     async def _read(self, metadata: RemoteLogSegmentMetadata) -> ReadableSegment:
+        """Reads a segment's chunk table by the cheapest way that works.
+
+        It tries the table inside the custom metadata, then the location that the custom metadata
+        gives, and finally the manifest.
+        """
         if (embedded := decode_chunks(metadata)) is not None:
             return _unencrypted(metadata, embedded)
         location = decode_location(metadata.custom_metadata)
@@ -96,6 +101,7 @@ class ChunkTables:
         stored = await self._parts.get(metadata, opened.manifest, part)
         data = opened_part(opened.transform, BundlePart.REMOTE_LOG_INDEX, part, stored)
         if opened.manifest.origin is not None:
+            # A segment restored from the trash has its chunks under the deleted segment's id.
             metadata = opened.manifest.data_metadata
         table = parse_table(metadata, data)
         return ReadableSegment(metadata=metadata, table=table, transform=opened.transform)
@@ -110,10 +116,10 @@ def _unencrypted(metadata: RemoteLogSegmentMetadata, table: RemoteLogIndex) -> R
 
 
 def parse_table(metadata: RemoteLogSegmentMetadata, data: bytes) -> RemoteLogIndex:
-    """Parse a chunk table and check that it is the segment's.
+    """Parses a chunk table, and checks that it describes this segment's whole log without gaps.
 
     Raises:
-        CorruptSegmentError: it is corrupt or another segment's.
+        CorruptSegmentError: The table is corrupt or another segment's.
     """
     segment_id = metadata.segment_id.id
     try:

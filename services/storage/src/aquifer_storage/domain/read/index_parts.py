@@ -20,7 +20,11 @@ _LARGE_SEGMENT_BYTES: Final = 16 << 20
 
 
 class IndexParts:
-    """Reads stored index parts, from the manifest's bundle or the `.indexes` object."""
+    """Reads the parts of a segment's index bundle, which is its indexes concatenated.
+
+    The bundle is inside the manifest or in the `.indexes` object. `prefetch` caches that object's
+    *head*, its first `_HEAD_BYTES`. `encrypts` says whether this service has a key ring.
+    """
 
     def __init__(self, objects: ObjectStore, keys: ObjectKeys, *, encrypts: bool) -> None:
         self._objects = objects
@@ -29,10 +33,10 @@ class IndexParts:
         self._heads: LoadingCache[str, bytes] = LoadingCache(_CACHE_BYTES, weigh=len)
 
     def prefetch(self, metadata: RemoteLogSegmentMetadata) -> None:
-        """Start reading the broker's indexes with one request, without waiting for the manifest.
+        """Starts reading the head of the `.indexes` object, without waiting for the manifest.
 
-        Encrypted segments have no custom metadata to say whether `.indexes` exists, so it is tried
-        for large ones.
+        A location in the custom metadata shows that the object exists. Encrypted segments have no
+        custom metadata, so the read is tried for every large one.
         """
         location = decode_location(metadata.custom_metadata)
         is_large = metadata.segment_size_bytes >= _LARGE_SEGMENT_BYTES
@@ -51,10 +55,12 @@ class IndexParts:
     async def get(
         self, metadata: RemoteLogSegmentMetadata, manifest: Manifest, part: PartLocation
     ) -> bytes:
-        """Return the stored bytes of a part, truncated at the object's end.
+        """Returns the stored bytes of a part, truncated at the object's end.
+
+        A segment restored from the trash (one with an `origin`) uses the deleted segment's object.
 
         Raises:
-            RemoteResourceNotFoundError: the `.indexes` object is not in the store.
+            RemoteResourceNotFoundError: The `.indexes` object is not in the store.
         """
         if manifest.bundle is not None:
             return manifest.bundle[part.position : part.position + part.size_bytes]
@@ -65,14 +71,18 @@ class IndexParts:
     async def read(
         self, metadata: RemoteLogSegmentMetadata, position: int, size_bytes: int
     ) -> bytes:
-        """Return bytes of the `.indexes` object; see `get`."""
+        """Returns a range of the `.indexes` object, from the prefetched head if that covers it.
+
+        Raises:
+            RemoteResourceNotFoundError: The object is not in the store.
+        """
         if not size_bytes:
             return b""
-        key, end = self._keys.of(metadata).indexes, position + size_bytes
+        key, end_position = self._keys.of(metadata).indexes, position + size_bytes
         try:
-            if end <= _HEAD_BYTES and key in self._heads:
+            if end_position <= _HEAD_BYTES and key in self._heads:
                 head = await self._heads.get(key, partial(self._objects.get, key, 0, _HEAD_BYTES))
-                return head[position:end]
+                return head[position:end_position]
             return await self._objects.get(key, position, size_bytes)
         except RemoteResourceNotFoundError as error:
             raise segment_not_found(metadata) from error
