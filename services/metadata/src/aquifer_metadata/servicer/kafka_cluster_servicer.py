@@ -1,4 +1,8 @@
-"""gRPC adapter of KafkaClusterService."""
+"""gRPC adapter of KafkaClusterService, to which the plugins in Apache Kafka's brokers report.
+
+A report's *revision* names the stored version of it. A cluster *claims* topics, and so becomes
+their owner.
+"""
 
 from collections.abc import AsyncIterator, Iterator
 from typing import Final
@@ -28,22 +32,26 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
     async def ReportKafkaBroker(
         self, request: pb.ReportKafkaBrokerRequest, context: object
     ) -> pb.ReportKafkaBrokerResponse:
+        """Stores a broker's report, with the logs that it leads, and returns the report's revision.
+
+        The revision is 0, and nothing is stored, if `previous_revision` does not match.
+        """
         report = request.report
         KAFKA_REPORT.check(request.ByteSize())
         check_topic_names(*(topic.name for topic in report.topics))
         if report.broker_id < 0:
             raise InvalidRequestError("broker_id is negative")
         topic_ids = [uuid_from_pb(topic.topic_id, "topic_id") for topic in report.topics]
-        led = [
+        led_partitions = [
             LedPartition(
-                topic_ids[index],
+                topic_ids[topic_index],
                 replica.partition,
                 topic.name,
                 replica.led.leader_epoch,
                 replica.led.log_start_offset,
                 sorted(replica.led.latest_epochs.items()),
             )
-            for index, topic, replica in _changed_replicas(request)
+            for topic_index, topic, replica in _changed_replicas(request)
             if replica.HasField("led")
         ]
         final_starts = [
@@ -60,7 +68,7 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
             report.broker_id,
             topic_ids,
             report.SerializeToString(),
-            led,
+            led_partitions,
             final_starts=final_starts,
             rested_ms=_rest_ms(request.rested_ms),
             previous_revision=request.previous_revision,
@@ -71,6 +79,7 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
     async def ReportKafkaBrokerUnchanged(
         self, request: pb.ReportKafkaBrokerUnchangedRequest, context: object
     ) -> pb.ReportKafkaBrokerUnchangedResponse:
+        """Renews a broker's stored report. `is_known` is false if the revision does not match."""
         is_known = await self._clusters.report_unchanged(
             checked_cluster_id(request.cluster_id),
             request.broker_id,
@@ -107,12 +116,13 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
         check_topic_names(request.topic)
         async for page in self._clusters.topics(request.topic, with_counts=request.with_counts):
             yield pb.ListKafkaTopicsResponse(
-                topics=[pb.KafkaTopic(**cluster._asdict()) for cluster in page]
+                topics=[pb.KafkaTopic(**topic._asdict()) for topic in page]
             )
 
     async def ForgetKafkaBrokers(
         self, request: pb.ForgetKafkaBrokersRequest, context: object
     ) -> pb.ForgetKafkaBrokersResponse:
+        """Removes one broker's report or, without a broker id, a cluster's reports and claims."""
         broker_id = request.broker_id if request.HasField("broker_id") else None
         brokers, topics = await self._clusters.forget(
             checked_cluster_id(request.cluster_id), broker_id
@@ -130,24 +140,27 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
 
 
 def _rest_ms(stated_ms: int) -> int:
+    """Clamps the time that a broker says it has paused between two reports."""
     return min(max(0, stated_ms), _MAX_REST_MS)
 
 
 def _changed_replicas(
     request: pb.ReportKafkaBrokerRequest,
 ) -> Iterator[tuple[int, pb.ReportedTopic, pb.ReportedReplica]]:
-    """Yields the replicas that may differ from those of the stored report, each with its topic and
-    that topic's index.
+    """Yields `(topic index, topic, replica)` for the replicas that may differ from the stored report.
+
+    Without a `previous_revision`, those are all replicas. Otherwise they are the ones that
+    `changed_leaders` names by their indexes in the report.
     """
     topics = request.report.topics
     if not request.previous_revision:
         for index, topic in enumerate(topics):
             yield from ((index, topic, replica) for replica in topic.replicas)
         return
-    for place in request.changed_leaders:
-        if place.topic >= len(topics) or place.replica >= len(topics[place.topic].replicas):
+    for indexes in request.changed_leaders:
+        if indexes.topic >= len(topics) or indexes.replica >= len(topics[indexes.topic].replicas):
             raise InvalidRequestError("changed_leaders names a replica that is not in the report")
-        yield place.topic, topics[place.topic], topics[place.topic].replicas[place.replica]
+        yield indexes.topic, topics[indexes.topic], topics[indexes.topic].replicas[indexes.replica]
 
 
 def checked_cluster_id(text: str) -> str:

@@ -1,4 +1,8 @@
-"""gRPC servicer of MetadataTopicService."""
+"""gRPC servicer of MetadataTopicService.
+
+The metadata topic is a Kafka topic that can hold the metadata of remote segments in place of
+PostgreSQL. These RPCs create it, and move the metadata between the two.
+"""
 
 from collections.abc import AsyncIterator
 
@@ -22,6 +26,7 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
     async def DescribeMetadataTopic(
         self, request: pb.DescribeMetadataTopicRequest, context: object
     ) -> pb.DescribeMetadataTopicResponse:
+        """Returns the metadata topic, if it exists, and the endpoints of the live brokers."""
         topic, brokers = await self._store.describe()
         return pb.DescribeMetadataTopicResponse(
             topic=topic_to_pb(topic) if topic else None,
@@ -74,6 +79,7 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
     async def ReplacePartitionMetadata(
         self, request: pb.ReplacePartitionMetadataRequest, context: object
     ) -> pb.ReplacePartitionMetadataResponse:
+        """Stores a page of a partition's segment metadata, if the topic is in the expected state."""
         has_start = request.HasField("earliest_log_offset")
         page = PartitionSnapshot(
             topic_id_partition=convert.tip_from_pb(request.topic_id_partition),

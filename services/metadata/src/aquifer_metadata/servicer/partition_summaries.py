@@ -20,7 +20,11 @@ def summaries_from_request(
 
 
 def summary_to_pb(summary: PartitionSummary | None, known: int | None) -> pb.PartitionSummary:
-    """Converts a summary; None means unchanged."""
+    """Converts a partition's summary to its message.
+
+    A `summary` of None means that the partition is unchanged since `known`, the version that the
+    caller has.
+    """
     if summary is None:
         return pb.PartitionSummary(version=known or 0, unchanged=True)
     return pb.PartitionSummary(

@@ -1,4 +1,8 @@
-"""gRPC adapters of ReplicaSourceService and ReadReplicaService."""
+"""gRPC adapters of ReplicaSourceService and ReadReplicaService.
+
+A read replica is a cluster that serves the tiered records of another cluster, its *source*. The
+first service runs at the source, and the second at the read replica.
+"""
 
 from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Final
@@ -39,6 +43,7 @@ class ReplicaSourceServicer(ReplicaSourceServiceServicer):
     async def ListSourceTopics(
         self, request: pb.ListSourceTopicsRequest, context: object
     ) -> AsyncIterator[pb.ListSourceTopicsResponse]:
+        """Streams a cluster's tiered topics in pages. Even without topics, one page names the cluster."""
         source = await self._source.topics(
             request.cluster_id and checked_cluster_id(request.cluster_id)
         )
@@ -58,6 +63,10 @@ class ReplicaSourceServicer(ReplicaSourceServiceServicer):
     async def ListSourceChanges(
         self, request: pb.ListSourceChangesRequest, context: object
     ) -> pb.ListSourceChangesResponse:
+        """Lists the partitions whose tiered range may have changed since a cursor, as parallel lists.
+
+        With `everything`, any partition may have changed.
+        """
         cursor, changed = await self._source.changes(request.cursor)
         return pb.ListSourceChangesResponse(
             cursor=cursor,
@@ -69,6 +78,10 @@ class ReplicaSourceServicer(ReplicaSourceServiceServicer):
     async def DescribeSourceEnds(
         self, request: pb.DescribeSourceEndsRequest, context: object
     ) -> pb.DescribeSourceEndsResponse:
+        """Returns the log ends that Apache Kafka's leaders have recently reported for some partitions.
+
+        Each end names its partition by the index in the request.
+        """
         wanted = _partitions_of(request)
         indexes = {
             (str(topic_id), number): index for index, (topic_id, number) in enumerate(wanted)
@@ -84,6 +97,7 @@ class ReplicaSourceServicer(ReplicaSourceServiceServicer):
 def _partitions_of(
     request: pb.DescribeSourceRangesRequest | pb.DescribeSourceEndsRequest,
 ) -> list[tuple[KafkaUuid, int]]:
+    """Returns a request's parallel lists as pairs of topic id and partition number."""
     SOURCE_RANGES.check(len(request.topic_ids))
     if len(request.topic_ids) != len(request.partitions):
         raise InvalidRequestError("topic_ids and partitions must have the same length")
@@ -94,14 +108,18 @@ def _partitions_of(
 def _ends_in(
     recent: ports.RecentReport, indexes: Mapping[tuple[str, int], int]
 ) -> Iterator[pb.SourceEnd]:
-    """Yields the log ends of the wanted partitions that a broker leads.
+    """Yields the log ends in a broker's report, for the wanted partitions that the broker leads.
 
-    The report of a stop repeats earlier ones, and has none.
+    `indexes` maps each wanted topic id and partition number to its index in the request. The report
+    with which a broker stops only repeats earlier values, so it yields nothing.
     """
-    report, owned = KafkaBrokerReport.FromString(recent.report), set(map(str, recent.topic_ids))
+    report, cluster_topic_ids = (
+        KafkaBrokerReport.FromString(recent.report),
+        set(map(str, recent.topic_ids)),
+    )
     if report.stopped:
         return
-    for topic in (topic for topic in report.topics if topic.topic_id in owned):
+    for topic in (topic for topic in report.topics if topic.topic_id in cluster_topic_ids):
         for replica in topic.replicas:
             index = indexes.get((topic.topic_id, replica.partition))
             if index is not None and _has_leaders_end(replica):
@@ -114,7 +132,11 @@ def _ends_in(
 
 
 def _has_leaders_end(replica: ReportedReplica) -> bool:
-    """Whether a replica leads, and its log end was measured. The plugin reports 0 if it cannot read Kafka's gauge."""
+    """Returns whether a replica leads, and its log end was measured.
+
+    The plugin reports the end 0 if it cannot read Kafka's gauge. So 0 is believed only if the log
+    shows no sign of records.
+    """
     has_files = replica.led.active_offset or replica.led.local_only_bytes
     return replica.HasField("led") and bool(replica.log_end_offset or not has_files)
 
@@ -135,6 +157,10 @@ class ReadReplicaServicer(ReadReplicaServiceServicer):
     async def AlterReplicaTopics(
         self, request: pb.AlterReplicaTopicsRequest, context: object
     ) -> pb.AlterReplicaTopicsResponse:
+        """Removes, adds and extends the read replica's topics, and returns the cluster version.
+
+        `floors` are the lowest leader epochs that partitions may have.
+        """
         topics = list(map(source_topic_from_pb, request.topics))
         for topic in topics:
             check_topic_name(topic.name)

@@ -32,6 +32,10 @@ class RemoteLogHistoryServicer(RemoteLogMetadataServicer):
     async def GetHighestOffsetForEpoch(
         self, request: pb.GetHighestOffsetForEpochRequest, context: object
     ) -> pb.GetHighestOffsetForEpochResponse:
+        """Returns the highest tiered offset of a leader epoch.
+
+        On request it adds the highest end offset of the epoch's deleted segments, from the history.
+        """
         response = await super().GetHighestOffsetForEpoch(request, context)
         if request.with_deleted_offset:
             tip = convert.tip_from_pb(request.topic_id_partition)

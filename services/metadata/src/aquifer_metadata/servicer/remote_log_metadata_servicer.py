@@ -38,9 +38,14 @@ aborted transactions.
 
 
 class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
-    """Serves a RemoteLogMetadataManager, with the summaries of its partitions and the pauses of their tasks.
+    """Serves a RemoteLogMetadataManager, with its partitions' summaries and the pauses of their tasks.
 
-    `on_partly_deleted` gets each new segment that begins below its log's start, and that start.
+    A partition is *owned* if PostgreSQL holds its segment metadata. `_owned` converts a partition's
+    message, and raises `PreconditionError` if the metadata topic holds the partition instead. `tip`
+    stands for a `TopicIdPartition`.
+
+    `on_partly_deleted` is called with each new segment that begins below its log's start, and with
+    that start.
     """
 
     on_partly_deleted: Callable[[RemoteLogSegmentMetadata, int], Awaitable[None]] | None = None
@@ -70,9 +75,10 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return tip
 
     async def _check_name_unless_stored(self, tip: TopicIdPartition) -> None:
-        """Checks the topic name.
+        """Checks the topic name, but accepts an overlong one if the partition is already recorded.
 
-        Stored by 0.2.0: partitions with longer names, which can still expire and be deleted.
+        A partition is recorded if it has a segment or a deletion. Stored by 0.2.0: partitions with
+        longer names, which can still expire and be deleted.
         """
         if len(tip.topic) > bounds.TOPIC_NAME.most:
             async for _ in self._manager.list_remote_log_segments(tip):
@@ -85,6 +91,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def AddRemoteLogSegmentMetadata(
         self, request: pb.AddRemoteLogSegmentMetadataRequest, context: Context
     ) -> pb.AddRemoteLogSegmentMetadataResponse:
+        """Records a new segment. A rebuild's request is exempt from the limits on names and epochs."""
         segment = convert.segment_metadata_from_pb(request.metadata)
         try:
             bounds.check_topic_names(segment.topic_id_partition.topic)
@@ -97,7 +104,8 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         await self._manager.add_remote_log_segment_metadata(
             segment, leader_epoch=_leader_epoch(request)
         )
-        # A leader drops the epochs of the records below its log start.
+        # A leader drops the epochs of the records below its log start. So a first epoch that begins
+        # inside the segment reveals that start.
         log_start = min(request.metadata.segment_leader_epochs.values())
         if log_start > segment.start_offset and self.on_partly_deleted:
             await self.on_partly_deleted(segment, log_start)
@@ -117,6 +125,11 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def RecordSegmentDeletions(
         self, request: pb.RecordSegmentDeletionsRequest, context: object
     ) -> pb.RecordSegmentDeletionsResponse:
+        """Records the same step of deletion, such as its start, for several segments of a partition.
+
+        With `kafka_leader_epoch`, the epoch in which Apache Kafka disabled tiering, the step is
+        fenced by that epoch.
+        """
         bounds.DELETED_SEGMENTS.check(len(request.segment_ids))
         bounds.UPDATE_REASON.check(len(request.reason))
         ids = [convert.uuid_from_pb(text, "segment_ids") for text in request.segment_ids]
@@ -143,7 +156,10 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.RecordSegmentChangesResponse(are_recorded=outcomes)
 
     async def _try_change(self, change: pb.SegmentChange, context: Context) -> bool:
-        """Whether a change was recorded. One that was refused, or is of an unknown kind, does not fail the others."""
+        """Applies one change of a batch through its own RPC, and returns whether it was recorded.
+
+        A change that is refused, or is of an unknown kind, does not fail the others.
+        """
         try:
             match change.WhichOneof("change"):
                 case "add":
@@ -196,6 +212,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def ListRemoteLogSegments(
         self, request: pb.ListRemoteLogSegmentsRequest, context: object
     ) -> AsyncIterator[pb.ListRemoteLogSegmentsResponse]:
+        """Streams a partition's segments in pages: those of one leader epoch, or else those from an offset."""
         tip, leader_epoch = await self._owned(request.topic_id_partition), _leader_epoch(request)
         segments = (
             self._manager.list_remote_log_segments_from(tip, request.from_start_offset)
@@ -226,6 +243,10 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetSegmentRun(
         self, request: pb.GetSegmentRunRequest, context: object
     ) -> pb.GetSegmentRunResponse:
+        """Returns the segment that holds an offset, and the adjacent later segments of that epoch.
+
+        The run is cut to `_RUN_BYTES` of metadata.
+        """
         run = await self._manager.segment_run(
             await self._owned(request.topic_id_partition),
             request.leader_epoch,
@@ -275,6 +296,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetEarliestLogOffset(
         self, request: pb.GetEarliestLogOffsetRequest, context: object
     ) -> pb.GetEarliestLogOffsetResponse:
+        """Returns a partition's recorded log start, on request with the leader epoch that recorded it."""
         tip = await self._owned(request.topic_id_partition)
         if not request.with_leader_epoch:
             offset = await self._manager.earliest_log_offset(tip)
@@ -287,6 +309,11 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def UpdateEarliestLogOffset(
         self, request: pb.UpdateEarliestLogOffsetRequest, context: object
     ) -> pb.UpdateEarliestLogOffsetResponse:
+        """Records a partition's log start.
+
+        With `replaces`, the new start may be lower, while the recorded start is that offset of an
+        abandoned lineage.
+        """
         tip = await self._owned(request.topic_id_partition, write=True)
         await self._check_name_unless_stored(tip)
         offset, epoch = request.offset, request.leader_epoch
@@ -299,6 +326,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def ListRetentionCandidates(
         self, request: pb.ListRetentionCandidatesRequest, context: object
     ) -> pb.ListRetentionCandidatesResponse:
+        """Returns the segments that a retention policy would delete, as many as fit one message."""
         plan = await self._manager.list_retention_candidates(
             await self._owned(request.topic_id_partition),
             convert.lineage_from_pb(request.lineage),
@@ -306,20 +334,21 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
             request.now_ms,
         )
         response = convert.retention_plan_to_pb(plan)
-        # The next run selects the rest.
+        # The next run of retention selects the candidates that are cut off here.
         del response.candidates[len(first_that_fit(response.candidates)) :]
         return response
 
     async def SummarizePartitions(
         self, request: pb.SummarizePartitionsRequest, context: object
     ) -> pb.SummarizePartitionsResponse:
-        asked = summaries_from_request(request)
-        await self._check_owned(*(tip for tip, _ in asked))
-        summaries = await self._summaries.partition_summaries(asked)
+        """Returns a summary of each partition's segments, or `unchanged` if the caller has that version."""
+        requested = summaries_from_request(request)
+        await self._check_owned(*(tip for tip, _ in requested))
+        summaries = await self._summaries.partition_summaries(requested)
         return pb.SummarizePartitionsResponse(
             partitions=[
-                summary_to_pb(summary, known)
-                for summary, (_, known) in zip(summaries, asked, strict=True)
+                summary_to_pb(summary, known_version)
+                for summary, (_, known_version) in zip(summaries, requested, strict=True)
             ]
         )
 
@@ -351,6 +380,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetSegmentHistory(
         self, request: pb.GetSegmentHistoryRequest, context: object
     ) -> pb.GetSegmentHistoryResponse:
+        """Returns a segment's events, oldest first. If not all fit a message, the newest are kept."""
         segment_id = convert.segment_id_from_pb(request.segment_id)
         await self._check_owned(segment_id.topic_id_partition)
         events = await self._manager.segment_history(segment_id)

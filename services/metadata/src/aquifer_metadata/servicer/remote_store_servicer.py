@@ -1,4 +1,7 @@
-"""gRPC adapter of RemoteStoreService."""
+"""gRPC adapter of RemoteStoreService, which has the metadata about the object store as a whole.
+
+The *binding* is the id and the location of the store that this database describes.
+"""
 
 from collections.abc import AsyncIterator
 from dataclasses import asdict
@@ -27,6 +30,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def GetStoreBinding(
         self, request: pb.GetStoreBindingRequest, context: object
     ) -> pb.GetStoreBindingResponse:
+        """Returns the binding, if any. With `new_location`, it also returns an id for a new store there."""
         if request.new_location:
             binding, new_id = await self._store.new_store_id(request.new_location)
         else:
@@ -58,6 +62,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def SampleSegments(
         self, request: pb.SampleSegmentsRequest, context: object
     ) -> pb.SampleSegmentsResponse:
+        """Returns a few recent segments and WAL files that the store must have."""
         segments = await self._store.sample_segments()
         cluster_id, wal_files = await self._store.sample_wal_files()
         coordinated = await self._journal.newest_files() if request.with_coordinated else ()

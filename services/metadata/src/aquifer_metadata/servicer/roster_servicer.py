@@ -1,4 +1,8 @@
-"""gRPC front end of the roster, which also keeps the gauge of its findings."""
+"""gRPC front end of the roster, which also keeps the gauge of the roster's findings.
+
+The roster lists the service processes that report to this service. A *replica* here is a running
+instance of a service.
+"""
 
 import asyncio
 from collections.abc import Iterator
@@ -40,6 +44,7 @@ class RosterServicer(RosterServiceServicer):
     async def ReportProcess(
         self, request: pb.ReportProcessRequest, context: object
     ) -> pb.ReportProcessResponse:
+        """Records a process's report, and then raises if the process is too old for the cluster level."""
         PROCESS_REPORT.check(request.ByteSize())
         replica = replica_from_pb(request.replica)
         is_known = replica.service in _CALLERS and replica.state in (RUNNING, NOT_SERVING, STOPPED)
@@ -64,26 +69,38 @@ class RosterServicer(RosterServiceServicer):
         return pb.ForgetReplicaResponse(names=await self._attendance.forget(request.address))
 
     async def survey(self) -> pb.DescribeRosterResponse:
-        """Stores the reports, raises the level if they allow it, and returns the replicas and
-        findings after counting those in the gauge.
+        """Brings the roster up to date, and returns its replicas and findings.
+
+        It stores the waiting reports, raises the cluster level if all processes allow that, and
+        records the findings in the gauge.
         """
         roster = await self._attendance.refresh()
         replicas = replicas_of(roster.processes.values())
-        behind = await self._levels.review(roster.level, replicas, _Plugins(self._kafka))
+        below_latest_level = await self._levels.review(
+            roster.level, replicas, _Plugins(self._kafka)
+        )
         callers = [*replicas, *self._kafka.callers]
-        names = sorted({callee.address for caller in callers for callee in caller.unreachable})
-        addresses = dict(zip(names, await asyncio.gather(*map(resolved, names)), strict=True))
+        unreachable_addresses = sorted(
+            {callee.address for caller in callers for callee in caller.unreachable}
+        )
+        resolved_addresses = dict(
+            zip(
+                unreachable_addresses,
+                await asyncio.gather(*map(resolved, unreachable_addresses)),
+                strict=True,
+            )
+        )
         findings = list(down_findings(roster, replicas))
-        findings += path_findings(roster, replicas, callers, addresses)
+        findings += path_findings(roster, replicas, callers, resolved_addresses)
         findings += bottleneck_findings(replicas)
-        findings += level_findings(self._levels.level, behind)
+        findings += level_findings(self._levels.level, below_latest_level)
         self._gauge.record(findings)
         return pb.DescribeRosterResponse(
             replicas=map(replica_to_pb, replicas),
             findings=map(finding_to_pb, findings),
             cluster_level=self._levels.level,
             latest_level=LATEST_LEVEL,
-            behind=[member.name for member in behind],
+            behind=[member.name for member in below_latest_level],
         )
 
 

@@ -1,4 +1,8 @@
-"""gRPC servicer of SegmentReplacementService."""
+"""gRPC servicer of SegmentReplacementService.
+
+A replacement swaps remote segments, its *inputs*, for one merged or compacted segment, its
+*output*.
+"""
 
 from aquifer.metadata.v1 import segment_replacement_service_pb2 as pb
 from aquifer.metadata.v1.segment_replacement_service_pb2_grpc import (

@@ -1,4 +1,8 @@
-"""gRPC adapter of SegmentWatchService."""
+"""gRPC adapter of SegmentWatchService, which streams changes of partitions' remote segments.
+
+One call watches many partitions, each under an id that the caller chooses. A partition's *cursor*
+says how much of it the caller has received.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator
@@ -30,33 +34,41 @@ class SegmentWatchServicer(SegmentWatchServiceServicer):
     async def WatchSegments(
         self, requests: AsyncIterator[pb.WatchSegmentsRequest], context: object
     ) -> AsyncIterator[pb.WatchSegmentsResponse]:
+        """Streams the changes of the watched partitions, until the caller ends its stream of requests.
+
+        Each request adds or removes partitions, and gets at least one response, which may be empty.
+        """
         async with self._watches.open() as watch:
             # One request is read ahead, and none while a response waits, so a caller that does not
             # read cannot pile up work.
-            incoming, has_begun = _next_request(requests, watch), False
+            next_request, had_request = _next_request(requests, watch), False
             try:
                 while True:
-                    await watch.wait()
-                    updates, is_asked = [], incoming.done()
-                    if is_asked:
-                        if (request := incoming.result()) is None:
-                            if has_begun:
+                    await watch.wait()  # The arrival of a request also ends this wait.
+                    updates, has_new_request = [], next_request.done()
+                    if has_new_request:
+                        if (request := next_request.result()) is None:
+                            if had_request:
                                 return
                             raise InvalidRequestError("the call has no request")
                         updates = await self._apply(request, watch)
-                        incoming, has_begun = _next_request(requests, watch), True
+                        next_request, had_request = _next_request(requests, watch), True
                     updates += await watch.read()
-                    if updates or is_asked:
+                    if updates or has_new_request:
                         for response in _responses(updates, watch):
                             yield response
             finally:
-                if not incoming.cancel() and not incoming.cancelled():
-                    incoming.exception()
+                # If the task has already ended, retrieve its error, so that asyncio does not log it.
+                if not next_request.cancel() and not next_request.cancelled():
+                    next_request.exception()
 
     async def _apply(
         self, request: pb.WatchSegmentsRequest, watch: segment_watch.SegmentWatch
     ) -> list[segment_watch.PartitionUpdate]:
-        """Changes the set of partitions, and returns the errors of those that are refused."""
+        """Removes and adds the partitions that a request names.
+
+        Returns an update with an error for each partition that could not be added.
+        """
         added = [partition.id for topic in request.added for partition in topic.partitions]
         WATCH_REQUEST.check(max(len(added), len(request.added)) + len(request.removed))
         for watch_id in request.removed:
@@ -87,6 +99,8 @@ class SegmentWatchServicer(SegmentWatchServiceServicer):
 def _next_request(
     requests: AsyncIterator[pb.WatchSegmentsRequest], watch: segment_watch.SegmentWatch
 ) -> asyncio.Task[pb.WatchSegmentsRequest | None]:
+    """Starts a task that receives the next request, or None at the end, and then wakes the watch."""
+
     async def receive() -> pb.WatchSegmentsRequest | None:
         return await anext(requests, None)
 
@@ -106,7 +120,11 @@ def _cursor(partition: pb.WatchedPartition) -> segment_watch.Cursor | None:
 def _responses(
     updates: Iterable[segment_watch.PartitionUpdate], watch: segment_watch.SegmentWatch
 ) -> Iterator[pb.WatchSegmentsResponse]:
-    """Packs updates into at least one response. A partition with a segment that fits no response is removed."""
+    """Packs updates into responses of about `_RESPONSE_BYTES`, and yields at least one response.
+
+    If the metadata of one segment fits no response, its partition gets an error and is removed from
+    the watch.
+    """
     response, size_bytes = pb.WatchSegmentsResponse(), 0
     for update in updates:
         for part in _parts(update):

@@ -43,6 +43,7 @@ class TransactionServicer(TransactionServiceServicer):
     async def GetTransaction(
         self, request: pb.GetTransactionRequest, context: object
     ) -> pb.GetTransactionResponse:
+        """Returns a transaction's state, and the states of as many `further_ids` as fit one message."""
         ids = [request.transactional_id, *request.further_ids[:_MAX_FURTHER_IDS]]
         responses = (
             pb.GetTransactionResponse(transaction=transaction_to_pb(state) if state else None)
@@ -55,6 +56,10 @@ class TransactionServicer(TransactionServiceServicer):
     async def PutTransaction(
         self, request: pb.PutTransactionRequest, context: object
     ) -> pb.PutTransactionResponse:
+        """Stores a transaction's state, and says whether the loss of the database could undo the write.
+
+        Only for a prepared state is that checked anew.
+        """
         state = transaction_from_pb(request.transaction)
         stored = await self._log.put(state)
         is_exposed = await self._manifests.is_exposed(is_exact=state.phase in PREPARED)
@@ -76,6 +81,7 @@ class TransactionServicer(TransactionServiceServicer):
     async def StageOffsets(
         self, request: pb.StageOffsetsRequest, context: object
     ) -> pb.StageOffsetsResponse:
+        """Stores a group's offsets as pending in a transaction."""
         staged = await self._log.stage_offsets(
             request.transactional_id,
             producer_from_pb(request.producer),
@@ -88,10 +94,14 @@ class TransactionServicer(TransactionServiceServicer):
     async def ListPendingOffsets(
         self, request: pb.ListPendingOffsetsRequest, context: object
     ) -> pb.ListPendingOffsetsResponse:
+        """Lists the partitions in which a group has offsets that are pending in a transaction.
+
+        A positive `page_size` selects a page after `after`, cut to what fits one message.
+        """
         pending = sorted(await self._log.pending_offsets(request.group_id))
         if request.HasField("after"):
             after = (request.after.topic, request.after.partition)
-            pending = [offset for offset in pending if offset > after]
+            pending = [topic_partition for topic_partition in pending if topic_partition > after]
         partitions = [TopicPartition(topic=topic, partition=index) for topic, index in pending]
         page = next(pages(partitions[: request.page_size])) if request.page_size > 0 else partitions
         return pb.ListPendingOffsetsResponse(partitions=page, has_more=len(page) < len(partitions))

@@ -1,4 +1,10 @@
-"""Says what is wrong with a link, from its manager's report."""
+"""Says what is wrong with a link, from its manager's report.
+
+A link copies topics from a source cluster. A *promotion* first *seals* a topic, which ends the
+copying, and then makes it writable. In a link's `status`, `topics` are the topics that are not
+writable yet, `promoted` are those that are sealed or writable, and `report` is the manager's last
+report. A topic's `lag` counts the source's offsets that it lacks.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -17,11 +23,19 @@ _MAX_OF_A_KIND: Final = 20
 
 
 def link_findings(status: pb.ListLinksResponse, reported_ms: int) -> list[Finding]:
-    """Returns the findings of a link whose manager last reported at this time of the database."""
+    """Returns a link's findings, at most `_MAX_OF_A_KIND` for each code.
+
+    `reported_ms` is the database's time of the manager's last report. A status without a link lists
+    copies whose link was deleted.
+    """
     if not status.HasField("link"):
-        return [_orphan(topic) for topic in status.topics[:_MAX_OF_A_KIND]]
+        return [_orphan_finding(topic) for topic in status.topics[:_MAX_OF_A_KIND]]
     by_code: dict[str, list[Finding]] = {}
-    for finding in (*_of_link(status, reported_ms), *_of_reading(status), *_of_topics(status)):
+    for finding in (
+        *_link_down_findings(status, reported_ms),
+        *_source_findings(status),
+        *_topic_findings(status),
+    ):
         by_code.setdefault(finding.code, []).append(finding)
     return [finding for alike in by_code.values() for finding in alike[:_MAX_OF_A_KIND]]
 
@@ -29,26 +43,35 @@ def link_findings(status: pb.ListLinksResponse, reported_ms: int) -> list[Findin
 def promotion_state(
     status: pb.ListLinksResponse, promotion: pb.Promotion
 ) -> pb.PromoteLinkResponse:
-    """Says how far a promotion has got."""
+    """Returns how far a promotion has got: the topics that are promoted, and what blocks the rest.
+
+    The manager's blockers and review count only if its report is about this promotion.
+    """
     wanted = {*promotion.topics, *promotion.reviewed_topics}
-    pending = [topic for topic in status.topics if topic.name in wanted]
-    copying = {topic.name for topic in pending if not topic.sealed}
+    not_writable = [topic for topic in status.topics if topic.name in wanted]
+    copying = {topic.name for topic in not_writable if not topic.sealed}
     promoted = [topic for topic in status.promoted if topic.name in wanted - copying]
     blockers: Sequence[str] = ()
-    is_current = status.report.promotion_id == promotion.id
-    if len(promoted) < len(wanted) or pending:
-        blockers = status.report.blockers if is_current else ()
+    is_report_current = status.report.promotion_id == promotion.id
+    if len(promoted) < len(wanted) or not_writable:
+        blockers = status.report.blockers if is_report_current else ()
         blockers = blockers or ["no manager has taken the promotion up; see `aquifer status`"]
     return pb.PromoteLinkResponse(
         promoted=promoted,
         done=not blockers,
         blockers=blockers,
-        review=status.report.review if is_current and status.report.HasField("review") else None,
+        review=status.report.review
+        if is_report_current and status.report.HasField("review")
+        else None,
         lag=sum(row.lag for row in status.report.topics if row.name in copying),
     )
 
 
-def _of_link(status: pb.ListLinksResponse, reported_ms: int) -> Iterator[Finding]:
+def _link_down_findings(status: pb.ListLinksResponse, reported_ms: int) -> Iterator[Finding]:
+    """Yields a finding if the link's manager is silent, or reports that it cannot continue.
+
+    It is only a warning if all the link's topics are promoted and writable.
+    """
     name = status.link.name
     if abs(status.now_ms - reported_ms) > _SILENT_MS:
         silent = as_duration(abs(status.now_ms - reported_ms))
@@ -65,8 +88,12 @@ def _of_link(status: pb.ListLinksResponse, reported_ms: int) -> Iterator[Finding
         yield FindingCode.LINK_DOWN.found(name, cause, remedy)
 
 
-def _of_reading(status: pb.ListLinksResponse) -> Iterator[Finding]:
-    """Says what the link does not get from a source that responds."""
+def _source_findings(status: pb.ListLinksResponse) -> Iterator[Finding]:
+    """Yields the findings about a source that responds.
+
+    They name what the link cannot copy from it, patterns that match nothing, and writes that an
+    interrupted promotion may have left denied there.
+    """
     name, report = status.link.name, status.report
     if status.topics:
         for obstacle in report.obstacles:
@@ -80,11 +107,11 @@ def _of_reading(status: pb.ListLinksResponse) -> Iterator[Finding]:
                 "separate names with |, as in 'billing|audit'"
             ),
         )
-    if fenced := sorted(set(status.fenced) - set(status.requested)):
+    if left_fenced := sorted(set(status.fenced) - set(status.requested)):
         unfence = unfence_command(name, needs_login=bool(status.link.key_id))
         [cause] = named(
             f"an interrupted promotion of link {name} may have left writes denied at the source, for",
-            fenced,
+            left_fenced,
         )
         yield FindingCode.SOURCE_FENCED.found(
             name, cause, f"repeat the promotion, or run {unfence}"
@@ -99,20 +126,26 @@ def _of_reading(status: pb.ListLinksResponse) -> Iterator[Finding]:
         )
 
 
-def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
+def _topic_findings(status: pb.ListLinksResponse) -> Iterator[Finding]:
+    """Yields the findings about each topic in the manager's report.
+
+    A promoted topic gets one if the source has records that were not copied, or cannot be watched.
+    A topic that is being copied gets one if it is blocked, far behind, being copied again, or has
+    missed records that expired at the source.
+    """
     link, now_ms, delay_ms = status.link, status.now_ms, status.report.delay_ms
     copying = {topic.topic_id for topic in status.topics if not topic.sealed}
     promoted = {topic.topic_id for topic in status.promoted}
-    see = f"see `aquifer link status {shell_arguments(link.name)}`"
+    see_status = f"see `aquifer link status {shell_arguments(link.name)}`"
     for topic in status.report.topics:
         name = topic.name
         if topic.topic_id in promoted and topic.lag:
-            which = f": {topic.left_behind}" if topic.left_behind else ""
+            details = f": {topic.left_behind}" if topic.left_behind else ""
             yield FindingCode.SOURCE_WRITTEN.found(
                 name,
                 (
                     f"the source of link {link.name} has {topic.lag:,} offsets of {name} that "
-                    f"were not copied before its promotion{which}"
+                    f"were not copied before its promotion{details}"
                 ),
                 (
                     "move their producer here and copy those records yourself; "
@@ -123,8 +156,10 @@ def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
         if topic.topic_id in promoted and topic.problem:
             cause = f"link {link.name} cannot watch {name} for later records: {topic.problem}"
             yield replace(FindingCode.LINK_DOWN.found(name, cause, ""), severity=Severity.WARNING)
+        # The remaining findings concern topics that are being copied, or that have no id here.
         if topic.topic_id and topic.topic_id not in copying:
             continue
+        # `complete_ms` is when the copy last had all of the source's records; 0 if that is unknown.
         behind_ms = now_ms - topic.complete_ms
         if topic.problem:
             yield FindingCode.LINK_BLOCKED.found(
@@ -135,7 +170,7 @@ def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
                 f"{name} lacks {topic.lag:,} offsets of its source, and has been behind for "
                 f"{as_duration(behind_ms)}"
             )
-            yield FindingCode.LINK_BEHIND.found(name, cause, see)
+            yield FindingCode.LINK_BEHIND.found(name, cause, see_status)
         if topic.restarts and topic.lag:
             yield FindingCode.LINK_RESTARTED.found(
                 name,
@@ -156,7 +191,7 @@ def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
             )
 
 
-def _orphan(topic: pb.LinkedTopic) -> Finding:
+def _orphan_finding(topic: pb.LinkedTopic) -> Finding:
     promote = shell_arguments(topic.link, topic.name, options="--force")
     return FindingCode.LINK_BLOCKED.found(
         topic.name,

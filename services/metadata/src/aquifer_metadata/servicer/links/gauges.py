@@ -16,10 +16,12 @@ _GAUGES: Final[weakref.WeakSet[LinkGauges]] = weakref.WeakSet()
 
 
 class LinkGauges:
-    """Reports the links' findings and lag while it exists.
+    """Reports the links' findings and lag as metrics, for as long as this object exists.
 
     Attributes:
-        lag, behind_s: By link, over the topics that it still copies.
+        lag: By link, the source's offsets that are missing in the topics that it still copies.
+        behind_s: By link, the longest time since one of those topics had all of the source's
+            records.
     """
 
     def __init__(self) -> None:

@@ -1,4 +1,10 @@
-"""Serves `LinkService`."""
+"""Serves `LinkService`, for links that copy topics from a source cluster.
+
+A manager runs each link, and a `run` names the link and that manager. A promotion *seals* a topic,
+which ends the copying, and then *opens* it for writes. *Sealed properties* are unrelated: they are
+the link's encrypted login. An *open copy* is a topic that a link has copied without a login and
+without finding an ACL.
+"""
 
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from typing import Final, Protocol
@@ -41,9 +47,9 @@ class LinkStore(Protocol):
         """Stores a new link with its sealed properties."""
 
     async def replace(self, new: pb.Link, sealed: bytes | None, expected: pb.Link | None) -> None:
-        """Replaces a link's definition, unless it has become another than `expected`.
+        """Replaces a link's definition. If `expected` is given, the stored definition must equal it.
 
-        If `sealed` is None, its properties stay.
+        If `sealed` is None, the sealed properties stay.
         """
 
     async def statuses(self, name: str) -> list[tuple[pb.ListLinksResponse, int]]:
@@ -80,8 +86,9 @@ class LinkStore(Protocol):
         """Stores a report, and reads what the link's manager has to do."""
 
     async def release_open_copies(self) -> None:
-        """Lets brokers serve the copies that a link has made without a login and without finding an
-        ACL. Stored by 0.7.0: such copies without a mark.
+        """Marks the open copies as unprotected, so that brokers serve them.
+
+        Stored by 0.7.0: such copies without a mark.
         """
 
     async def follow(
@@ -114,7 +121,11 @@ class LinkStore(Protocol):
         quotas: Mapping[QuotaKey, float] | None,
         is_covered: Callable[[Acl], bool],
     ) -> pb.CopyAccessResponse:
-        """Follows the source's ACLs and quotas. None leaves them as they are, and only covered ACLs are removed."""
+        """Makes this cluster's ACLs and quotas follow the source's.
+
+        None leaves the ACLs or the quotas as they are. Only ACLs for which `is_covered` is true can
+        be removed.
+        """
 
     async def seal(
         self, run: pb.LinkRun, promotion_id: str, topics: Sequence[pb.FinalTopic]
@@ -133,9 +144,10 @@ class LinkServicer(LinkServiceServicer):
         self._gauges: LinkGauges | None = None
 
     async def record_findings(self) -> None:
-        """Updates the gauges of findings and lag, from the first link on. It works while no manager runs.
+        """Updates the gauges of the links' findings and lag, even while no manager runs.
 
-        It also releases those open copies, which a rebuild or the trash can bring back at any time.
+        The gauges are created when the first link exists. It also releases the open copies, which a
+        rebuild or the trash can bring back at any time.
         """
         if (statuses := await self._store.statuses("")) or self._gauges:
             self._gauges = self._gauges or LinkGauges()
@@ -143,6 +155,11 @@ class LinkServicer(LinkServiceServicer):
             await self._store.release_open_copies()
 
     async def PutLink(self, request: pb.PutLinkRequest, context: object) -> pb.PutLinkResponse:
+        """Creates a link, or replaces its definition.
+
+        With `without_source`, it creates a link that copies nothing, for the existing copies that
+        have this link's name.
+        """
         LINK_DEFINITION.check(request.ByteSize())
         if request.without_source:
             _check_name(request.link.name)
@@ -174,6 +191,11 @@ class LinkServicer(LinkServiceServicer):
     async def PromoteLink(
         self, request: pb.PromoteLinkRequest, context: object
     ) -> pb.PromoteLinkResponse:
+        """Records, renews or withdraws the request for a promotion, and returns the promotion's state.
+
+        A request names either `topics` to promote, or `reviewed_topics` for a dry run, but not
+        both.
+        """
         promotion = request.promotion
         if not (request.name and promotion.id) or bool(promotion.topics) == bool(
             promotion.reviewed_topics
@@ -189,6 +211,7 @@ class LinkServicer(LinkServiceServicer):
     async def RecordFences(
         self, request: pb.RecordFencesRequest, context: object
     ) -> pb.RecordFencesResponse:
+        """Updates the list of the topics whose writes a promotion may have denied at the source."""
         LINK_TOPICS.check(len(request.added))
         for name in request.added:
             check_topic_name(name)
@@ -207,6 +230,7 @@ class LinkServicer(LinkServiceServicer):
     async def CountExpiringOffsets(
         self, request: pb.CountExpiringOffsetsRequest, context: object
     ) -> pb.CountExpiringOffsetsResponse:
+        """Counts, by topic id, the offsets that the given retention would delete at once."""
         LINK_TOPICS.check(len(request.topics))
         for topic in request.topics:
             uuid_from_pb(topic.topic_id, "topic_id")
@@ -217,6 +241,7 @@ class LinkServicer(LinkServiceServicer):
     async def ClaimLinks(
         self, request: pb.ClaimLinksRequest, context: object
     ) -> pb.ClaimLinksResponse:
+        """Returns the links that a manager is to run, or ends its leases if it is stopping."""
         owner = str(uuid_from_pb(request.owner, "owner"))
         if request.stopping:
             await self._store.release(owner)
@@ -225,13 +250,14 @@ class LinkServicer(LinkServiceServicer):
 
     async def SyncLink(self, request: pb.SyncLinkRequest, context: object) -> pb.SyncLinkResponse:
         report = request.report if request.HasField("report") else None
-        if not request.version:
+        if not request.version:  # This is the manager's first call.
             await self._store.release_open_copies()
         return await self._store.sync(_checked(request.run), report, request.version)
 
     async def FollowTopics(
         self, request: pb.FollowTopicsRequest, context: object
     ) -> pb.FollowTopicsResponse:
+        """Creates or updates linked topics to match the source's, and returns why some were refused."""
         LINK_TOPICS.check(len(request.topics))
         LINK_TOPICS.check(len(request.is_protected))
         for topic in request.topics:
@@ -246,19 +272,24 @@ class LinkServicer(LinkServiceServicer):
     async def ExtendLinkedLog(
         self, request: pb.ExtendLinkedLogRequest, context: object
     ) -> pb.ExtendLinkedLogResponse:
-        where = tip_from_pb(request.topic_id_partition)
+        """Finishes the next segment of a linked log or, without a segment, raises the log's start."""
+        partition = tip_from_pb(request.topic_id_partition)
         if not request.HasField("finished"):
-            await self._store.raise_start(_checked(request.run), where, request.log_start_offset)
-        elif (updates := _finishes([request.finished]))[0].segment_id.topic_id_partition == where:
+            await self._store.raise_start(
+                _checked(request.run), partition, request.log_start_offset
+            )
+        elif (updates := _finishing_updates([request.finished]))[
+            0
+        ].segment_id.topic_id_partition == partition:
             await self._store.finish(_checked(request.run), updates)
         else:
-            raise InvalidRequestError(f"the update does not finish a segment of {where}")
+            raise InvalidRequestError(f"the update does not finish a segment of {partition}")
         return pb.ExtendLinkedLogResponse()
 
     async def FinishLinkedSegments(
         self, request: pb.FinishLinkedSegmentsRequest, context: object
     ) -> pb.FinishLinkedSegmentsResponse:
-        await self._store.finish(_checked(request.run), _finishes(request.finished))
+        await self._store.finish(_checked(request.run), _finishing_updates(request.finished))
         return pb.FinishLinkedSegmentsResponse()
 
     async def ReadClientSettings(
@@ -272,6 +303,7 @@ class LinkServicer(LinkServiceServicer):
     async def CopyGroupOffsets(
         self, request: pb.CopyGroupOffsetsRequest, context: object
     ) -> pb.CopyGroupOffsetsResponse:
+        """Stores the source's group offsets. Of duplicates in the request, the last one counts."""
         latest = {
             (row.group_id, row.topic_id, row.partition, row.is_share): row
             for row in request.offsets
@@ -281,6 +313,11 @@ class LinkServicer(LinkServiceServicer):
     async def CopyAccess(
         self, request: pb.CopyAccessRequest, context: object
     ) -> pb.CopyAccessResponse:
+        """Makes this cluster's ACLs and quotas follow the source's.
+
+        The ACLs may come in `acl_parts` requests, divided by a hash. So a request can remove only
+        the ACLs of its own part, `acl_part`.
+        """
         acls = set(map(acl_from_pb, request.acls))
         quotas = {quota_key_from_pb(quota): quota.bytes_per_second for quota in request.quotas}
         for entry in acls:
@@ -307,7 +344,8 @@ class LinkServicer(LinkServiceServicer):
         return pb.OpenLinkedTopicsResponse()
 
 
-def _finishes(given: Sequence[SegmentUpdate]) -> list[RemoteLogSegmentMetadataUpdate]:
+def _finishing_updates(given: Sequence[SegmentUpdate]) -> list[RemoteLogSegmentMetadataUpdate]:
+    """Converts segment updates. Each must finish a copy, and no two may share a partition."""
     SEGMENT_CHANGES.check(len(given))
     updates = [segment_update_from_pb(update, "finished") for update in given]
     partitions = {update.segment_id.topic_id_partition for update in updates}
@@ -330,9 +368,13 @@ def _check_name(name: str) -> None:
 
 
 def _check_link(link: pb.Link) -> None:
+    """Raises `InvalidRequestError` for an invalid link definition.
+
+    Most messages name the option of the `aquifer link` command that is wrong.
+    """
     _check_name(link.name)
     checked_cluster_id(link.source_cluster_id)
-    LinkPatterns(link.topics, link.excluded_topics, link.groups)
+    LinkPatterns(link.topics, link.excluded_topics, link.groups)  # Raises for an invalid pattern.
     hosts = [address.host for address in link.bootstrap]
     texts = [link.topics, link.excluded_topics, link.groups, link.key_id]
     texts += [*hosts, *link.properties.values()]
