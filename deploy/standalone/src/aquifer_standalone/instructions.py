@@ -22,7 +22,10 @@ def restart_advice(data_dir: Path, *options: str) -> str:
 
 
 def connection_instructions(data_dir: Path, state: Mapping[str, Any]) -> list[str]:
-    """The lines that a shell needs to reach the cluster of a state file; none for the defaults."""
+    """Returns the lines that a shell needs to reach a running cluster, given the content of its state file.
+
+    There are none for a cluster with the default ports and without credentials.
+    """
     lines = []
     if state.get("options", {}).get("--port-offset"):
         lines.append("# Points the aquifer command at this cluster")
@@ -34,7 +37,11 @@ def connection_instructions(data_dir: Path, state: Mapping[str, Any]) -> list[st
 
 
 def client_instructions(credentials: Credentials, bootstrap: str) -> str:
-    """Shell commands to paste. They name the files with the secrets, because output often ends up in logs."""
+    """Returns shell commands with which clients log in to a secure cluster.
+
+    They name the files that hold the secrets, and not the secrets themselves, because output often
+    ends up in logs.
+    """
     lines = [
         "# The aquifer command, as operator (viewer.token is read-only, and signs in to the console)"
     ]

@@ -1,7 +1,8 @@
 """Runs a command that cannot outlive the supervisor: `launch.py PARENT UID GID KEEP -- COMMAND...`.
 
-Executed as a file by a bare interpreter (`-S -E -s`), hence only the standard library and nothing of this package. A
-hook between fork and exec would be simpler and is not safe in a process with threads; this program is single-threaded.
+A bare interpreter (`-S -E -s`) executes this file, so it may import only the standard library. A hook
+between fork and exec would be simpler, but is not safe in a process with threads.
+This program is single-threaded.
 
 PARENT is the supervisor's process id. UID and GID are -1 to keep the current user. With KEEP = 1
 the command keeps, as an unprivileged user, root's right to traverse folders (capabilities(7),
@@ -44,6 +45,11 @@ def _check(result: int, what: str) -> None:
 
 
 def _become(libc: ctypes.CDLL, uid: int, gid: int, *, keep_file_access: bool) -> None:
+    """Switches this process to another user and group.
+
+    With `keep_file_access` it keeps CAP_DAC_OVERRIDE, as an ambient capability so that it survives
+    exec.
+    """
     if keep_file_access:
         _check(libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0), "keep capabilities")
         # Otherwise access(2), which PostgreSQL uses to find its programs, would ignore the
@@ -82,7 +88,7 @@ def main(arguments: list[str]) -> None:
     elif int(uid) >= 0:
         os.setgid(int(gid))
         os.setuid(int(uid))
-    # The group is left out too, because all users of macOS share one.
+    # The umask denies access to the group too, because all users of macOS share one group.
     os.umask(0o077)
     os.execv(command[0], command)
 

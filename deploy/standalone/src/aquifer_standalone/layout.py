@@ -1,4 +1,8 @@
-"""What a data folder remembers from one start to the next, apart from its backends and credentials."""
+"""The *layout* of a data folder: the options that it remembers from one start to the next.
+
+Its backends and credentials are recorded elsewhere. Brokers are numbered from 1, and
+`Layout.brokers` counts the stopped ones too.
+"""
 
 import json
 import re
@@ -66,16 +70,19 @@ class Layout:
 
 
 def select_layout(data_dir: Path, options: Options) -> Layout:
-    """The folder's layout, changed by the options that are given.
+    """Returns the folder's layout, changed by the options that are given.
+
+    For a folder that has brokers already, `options.brokers` says how many of them should run.
 
     Raises:
         InvalidConfigurationError: the file is invalid, or `brokers` contradicts it.
     """
     recorded = _recorded(data_dir)
-    if "coordinators" not in recorded:
+    is_record_incomplete = "coordinators" not in recorded
+    if is_record_incomplete:
         recorded = _derived(data_dir, recorded) | recorded
     given = {name: value for name, value in asdict(options).items() if value is not None}
-    given.pop("secure", None)
+    given.pop("secure", None)  # It is not part of the layout.
     if "replica_topics" in given and not (recorded | given).get("read_replica"):
         raise InvalidConfigurationError("--replica-topics has no effect; also give --read-replica")
     if "brokers" in recorded and "brokers" in given:
@@ -87,12 +94,14 @@ def select_layout(data_dir: Path, options: Options) -> Layout:
 def _with_running(layout: Layout, count: int, data_dir: Path) -> Layout:
     """Returns the layout with `count` running brokers.
 
-    Those above it may hold replicas, so they are kept as stopped brokers.
+    Brokers with a higher number may hold replicas, so they are kept as stopped brokers. The count
+    can change only if the running brokers are numbered from 1 without a gap.
     """
     running = [n for n in range(1, layout.brokers + 1) if n not in layout.stopped_brokers]
     if count == len(running):
         return layout
-    if max(running, default=0) != len(running):
+    has_gap = max(running, default=0) != len(running)
+    if has_gap:
         raise InvalidConfigurationError(
             f"{data_dir} has the brokers {running}; omit --brokers, then change them with"
             " `add-broker`, `stop-broker` and `start-broker`"
@@ -102,7 +111,7 @@ def _with_running(layout: Layout, count: int, data_dir: Path) -> Layout:
 
 
 def _recorded(data_dir: Path) -> dict[str, Any]:
-    """The attributes of `Layout` in the file."""
+    """Returns the validated attributes of `Layout` that the folder's file has; none if there is no file."""
     file = data_dir / _FILE
     try:
         values = json.loads(decode_edited_text(file.read_bytes()))
@@ -132,12 +141,15 @@ def _checked(value: object, kind: type) -> object:
 
 
 def _derived(data_dir: Path, recorded: Mapping[str, Any]) -> dict[str, Any]:
-    """The attributes of `Layout` that a folder's other files show. A demo records none.
+    """Infers attributes of `Layout` from the folder's log files and brokers' properties.
+
+    This serves a folder whose layout file is missing, as after a demo, or incomplete. `recorded`
+    has the attributes in that file.
 
     Stored by 0.3.0: a folder that records only some of them.
     """
     logs, layout = data_dir / "logs", Layout(**recorded)
-    # A start that fails early leaves properties too.
+    # Properties files do not prove that a broker has run, because a start that fails early leaves them too.
     if not recorded and not any((*data_dir.glob("broker-*/"), *logs.glob("broker-*.log"))):
         return {}
     brokers = _numbered(data_dir, "broker", "properties")
@@ -149,14 +161,19 @@ def _derived(data_dir: Path, recorded: Mapping[str, Any]) -> dict[str, Any]:
         derived["console"] = exists(logs / "console.log")
         if brokers and not exists(logs / "coordinator.log"):
             derived["coordinators"] = 0
-    plain = [n for n in sorted(brokers) if _STATELESS not in layout.broker_overrides.get(n, {})]
-    if plain:
-        # The file of a stopped broker may be from an earlier start.
-        properties = load_properties(brokers[min(plain, key=layout.stopped_brokers.__contains__)])
+    without_override = [
+        n for n in sorted(brokers) if _STATELESS not in layout.broker_overrides.get(n, {})
+    ]
+    if without_override:
+        # Prefer a running broker, because the file of a stopped one may be from an earlier start.
+        properties = load_properties(
+            brokers[min(without_override, key=layout.stopped_brokers.__contains__)]
+        )
         derived["stateless"] = is_true(properties, _STATELESS)
         derived["metadata_topic"] = "remote.log.metadata.manager.class.name" not in properties
         endpoint = properties.get("aquifer.telemetry.endpoint", "")
-        # A demo's collector had some free port.
+        # The console's collector is not the user's choice. Nor is a demo's, which had some free
+        # loopback port.
         if endpoint != layout.collector and (recorded or LOOPBACK not in endpoint):
             derived["otlp"] = endpoint
     return derived

@@ -105,7 +105,11 @@ class ProcessRun:
         return None
 
     async def end(self) -> None:
-        """Stop the process and its process group: the stop signal, then SIGKILL; at once when cancelled again."""
+        """Stops the process and its process group.
+
+        It sends the stop signal to the process, waits up to the grace period, and then sends
+        SIGKILL to the group. If this call is cancelled, it sends SIGKILL at once.
+        """
         try:
             self.signal(self._spec.stop_signal)
             async with asyncio.timeout(self._spec.stop_grace_s):

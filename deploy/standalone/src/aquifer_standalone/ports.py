@@ -51,9 +51,10 @@ def _bind(port: int, *, reuse_address: bool = False) -> socket.socket | None:
 
 
 def _reserve(port: LoopbackPort) -> bool:
-    """Keep other stacks from drawing the port while its process is starting or down.
+    """Keeps other clusters on this machine from choosing the port while its process is starting or down.
 
-    The UDP port of the same number is the lock; it is held as long as the object lives.
+    The lock is the UDP port of the same number, and is held as long as `port` lives. Returns False
+    if that UDP port is taken.
     """
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as lock:
         try:
@@ -105,7 +106,7 @@ def fixed_ports(first: int, count: int) -> list[LoopbackPort]:
     """
     ports: list[LoopbackPort] = []
     for number in range(first, first + count):
-        # A stopped server leaves its connections in TIME_WAIT for a minute.
+        # Reuse the address, because a stopped server leaves its connections in TIME_WAIT for a minute.
         holder = _bind(number, reuse_address=True)
         if holder is None:
             release_all(ports)

@@ -150,6 +150,10 @@ class ChildProcess:
             self._run.signal(number)
 
     async def _keep_running(self) -> None:
+        """Runs the process again after each exit, with an exponential backoff, until this task is cancelled.
+
+        It gives up only if the process has never been ready in `_MAX_START_ATTEMPTS` runs.
+        """
         loop = asyncio.get_running_loop()
         policy = self.spec.restart
         delay_s = policy.initial_s
@@ -171,6 +175,7 @@ class ChildProcess:
             self.restarts += 1
 
     async def _run_once(self) -> None:
+        """Spawns the process, marks it as ready once its check passes, and returns when it has exited."""
         self._state = ProcessState.STARTING
         name = self.spec.name
         if self.spec.prepare is not None:

@@ -1,4 +1,8 @@
-"""A read replica of a running stack: a second database and metadata service, and its brokers."""
+"""A read replica of a running stack: a second database and metadata service, and its brokers.
+
+The *stack* is the set of processes of a standalone cluster. The replica's brokers serve that
+cluster's tiered records, read-only.
+"""
 
 import asyncio
 import sys
@@ -76,7 +80,11 @@ class ReadReplica:
         return next(map(_address, self._ports["replica-console"]), None)
 
     async def start(self) -> None:
-        """Returns when its brokers serve. A stack without broker nodes gets a manager, which plans the reads."""
+        """Starts the replica's processes, and returns when its brokers serve.
+
+        It also starts the stack's manager, which plans the reads, if the stack has none for lack of
+        broker nodes.
+        """
         stack = self._stack
         await stack.postgres.create_database(self.settings.name.replace("-", "_"))
         if stack.credentials:
@@ -96,11 +104,12 @@ class ReadReplica:
         self._started.append(spec.name)
 
     def _metadata_spec(self) -> ProcessSpec:
+        """Describes the process of the replica's own metadata service, which uses the second database."""
         stack, name = self._stack, self.settings.name
         environment = {
             **stack.settings.metadata,
             "AQUIFER_METADATA_DATABASE__DSN": stack.postgres.dsn_of(name.replace("-", "_")),
-            # Under the name of the source's service, no alert would notice that it has stopped.
+            # If both metadata services had one name, no alert would notice that one has stopped.
             "OTEL_SERVICE_NAME": "aquifer-replica-metadata",
         }
         if stack.credentials:
@@ -112,6 +121,7 @@ class ReadReplica:
         return replace(spec, name=f"{name}-metadata")
 
     def _console_spec(self, port: LoopbackPort) -> ProcessSpec:
+        """Describes the process of a second console, which shows the replica."""
         spec, name = self._stack.console_spec(port), self.settings.name
         return replace(
             spec,
@@ -125,8 +135,10 @@ class ReadReplica:
         )
 
     def _broker_spec(self, number: int) -> ProcessSpec:
+        """Writes the properties file of a replica's broker, and describes its process. `number` counts from 0."""
         stack, settings = self._stack, self.settings
         name, root = f"{settings.name}-{number + 1}", stack.supervisor.data_dir
+        # The client port comes first. Only a secure stack has an internal port too.
         ports = [
             *self._ports["replica"][number : number + 1],
             *self._ports["replica-internal"][number : number + 1],

@@ -82,8 +82,9 @@ async def kafka_serving(host: str, port: int, *, tls: ssl.SSLContext | None = No
 async def grpc_serving(
     address: str, service: str = "", *, tls: TlsClientSettings | None = None
 ) -> bool:
-    """Return whether the gRPC server at `address` (`host:port`) reports SERVING for `service` (""
-    is the whole server).
+    """Returns whether the gRPC server at `address` (`host:port`) reports SERVING for `service`.
+
+    An empty `service` stands for the whole server.
     """
     if tls is None:
         channel = grpc.aio.insecure_channel(address)
@@ -128,6 +129,7 @@ async def s3_writable(target: S3Target, bucket: str) -> bool:
 
 
 def _write_read_delete(target: S3Target, bucket: str) -> bool:
+    """Writes, reads and deletes a probe object, and returns whether it came back intact."""
     client = target.client()
     key = f".aquifer-readiness/{uuid4()}"
     if not client.bucket_exists(bucket):

@@ -1,4 +1,8 @@
-"""Runs the stack in the foreground and records its addresses on disk."""
+"""Runs the stack, which is all processes of a standalone cluster, in the foreground.
+
+While the stack is ready, the *state file* in its data folder has its addresses and options. The
+folder's *layout* has the options that it remembers for the next start.
+"""
 
 import asyncio
 import json
@@ -29,7 +33,7 @@ STATE_FILE = "standalone.json"
 async def run_until_signal(data_dir: Path, backends: Backends, options: Options) -> int:
     """Starts everything on the ports of the README, serves until SIGTERM or SIGINT, stops everything."""
     layout = select_layout(data_dir, options)
-    collects = layout.console and not layout.otlp
+    runs_collector = layout.console and not layout.otlp
     settings = StackSettings(
         data_dir=data_dir,
         brokers=layout.brokers,
@@ -41,8 +45,8 @@ async def run_until_signal(data_dir: Path, backends: Backends, options: Options)
         stable_ports=True,
         port_offset=layout.port_offset,
         console=layout.console,
-        otlp_endpoint=layout.collector if collects else layout.otlp or None,
-        console_shows_traces=collects,
+        otlp_endpoint=layout.collector if runs_collector else layout.otlp or None,
+        console_shows_traces=runs_collector,
         backends=backends,
         secure=options.secure or is_secure(data_dir),
     )
@@ -74,15 +78,19 @@ async def run_until_signal(data_dir: Path, backends: Backends, options: Options)
 async def _running(
     stack: Stack, layout: Layout, replica: ReadReplica | None
 ) -> AsyncIterator[None]:
-    """Runs the stack and the read replica.
+    """Runs the stack and the read replica, and serves control requests, while the context is open.
 
     The trace collector outlasts them, so that the last spans have a receiver.
     """
     async with AsyncExitStack() as running:
         if stack.settings.console_shows_traces:
             port = stable_port("collector", stack.settings.port_offset)
-            own = stack.credentials
-            tokens = [own.token_file(role) for role in (Role.VIEWER, Role.OPERATOR)] if own else []
+            credentials = stack.credentials
+            tokens = (
+                [credentials.token_file(role) for role in (Role.VIEWER, Role.OPERATOR)]
+                if credentials
+                else []
+            )
             await running.enter_async_context(TraceCollector(port, tokens))
         await running.enter_async_context(stack)
         if replica is not None:
@@ -94,8 +102,9 @@ async def _running(
 
 
 class BrokerRequests:
-    """Adds, stops and starts the brokers of a running stack, adds coordinators, and keeps its
-    folder's files up to date.
+    """Handles the control requests that add, stop and start brokers, or add coordinators, in a running stack.
+
+    It keeps the folder's layout and state file up to date.
     """
 
     def __init__(self, stack: Stack, layout: Layout, replica: ReadReplica | None = None) -> None:
@@ -104,7 +113,10 @@ class BrokerRequests:
         self._layout = layout
 
     async def handle(self, request: Message) -> Message:
-        """Returns the address of the process, and a broker's number. Stopping and starting are idempotent."""
+        """Carries out a request, and returns the address of the process, with its number if it is a broker.
+
+        Stopping and starting are idempotent.
+        """
         stack, overrides = self._stack, dict(self._layout.broker_overrides)
         match request:
             case {"action": "add-coordinator"}:
@@ -148,18 +160,19 @@ async def serve_until_signal(
     state_file: Path,
     on_ready: Callable[[], dict[str, Any]],
 ) -> int:
-    """Runs the suite until SIGTERM or SIGINT; a signal during start-up aborts it.
+    """Keeps the context `suite` open until SIGTERM or SIGINT, and returns the exit code 0.
 
-    The state file exists exactly while everything is ready.
+    A signal during start-up aborts the start. The state file exists exactly while everything is
+    ready, and holds what `on_ready` returns.
     """
     stopping = asyncio.Event()
     serving = False
-    running = asyncio.current_task()
-    assert running is not None
+    own_task = asyncio.current_task()
+    assert own_task is not None
 
     def stop() -> None:
         if not serving and not stopping.is_set():
-            running.cancel()
+            own_task.cancel()
         stopping.set()
 
     loop = asyncio.get_running_loop()
@@ -176,12 +189,12 @@ async def serve_until_signal(
     except asyncio.CancelledError:
         if not stopping.is_set():
             raise
-        running.uncancel()
+        own_task.uncancel()
     return 0
 
 
 def describe(stack: Stack, replica: ReadReplica | None = None) -> dict[str, Any]:
-    """Running processes and their addresses, as plain data, with the options of `up` that describe them."""
+    """Returns the content of the state file: the processes' addresses, and the options of `up` that are in effect."""
     settings = stack.settings
     brokers = dict.fromkeys(stack.stopped_brokers, "stopped")
     brokers |= {number: stack.address("broker", number - 1) for number in stack.brokers}

@@ -87,30 +87,35 @@ def produce(
     )
     digests = {partition: PartitionDigest() for partition in range(partitions)}
     started = time.monotonic()
-    moved = 0
+    sent_bytes = 0
     for number, line in enumerate(lines):
         partition = number % partitions
         digest = digests[partition]
         at_ms = timestamp_ms(base_ms, digest.records)
         _produce_one(producer, topic, partition, line, at_ms)
         digest.add(digest.records, at_ms, line.key, line.value)
-        moved += len(line.key) + len(line.value)
+        sent_bytes += len(line.key) + len(line.value)
         if number % _REPORT_EVERY == 0:
             producer.poll(0)
-            progress(moved)
-    left = producer.flush(_FLUSH_S)
+            progress(sent_bytes)
+    unacknowledged = producer.flush(_FLUSH_S)
     if failures:
         raise KafkaException(failures[0])
-    if left:
-        raise TimeoutError(f"{left} records were not acknowledged within {_FLUSH_S:.0f} s")
-    progress(moved)
+    if unacknowledged:
+        raise TimeoutError(
+            f"{unacknowledged} records were not acknowledged within {_FLUSH_S:.0f} s"
+        )
+    progress(sent_bytes)
     return Outcome(digests=digests, seconds=time.monotonic() - started)
 
 
 def digests_below(
     lines: Iterator[Line], base_ms: int, ends: Mapping[int, int]
 ) -> dict[int, PartitionDigest]:
-    """Returns the digests of what `produce` wrote to each partition below an offset."""
+    """Returns the digests of the records that `produce` wrote to each partition below its offset in `ends`.
+
+    They are computed again from `lines`, which `produce` deals out to the partitions in turn.
+    """
     digests = {partition: PartitionDigest() for partition in ends}
     for number, line in enumerate(lines):
         offset, partition = divmod(number, len(ends))
@@ -134,6 +139,7 @@ def probe_latencies_s(
             latencies.append(latency)
 
     producer = Producer({"bootstrap.servers": bootstrap, "on_delivery": delivered, **client})
+    # The first pass is the warm-up, and its latencies are discarded.
     for count in (partitions, _PROBES):
         latencies.clear()
         for number in range(count):
@@ -148,6 +154,7 @@ def probe_latencies_s(
 
 
 def _produce_one(producer: Producer, topic: str, partition: int, line: Line, at_ms: int) -> None:
+    """Queues one record, and waits for room while the producer's queue is full."""
     while True:
         try:
             producer.produce(topic, line.value, line.key, partition, timestamp=at_ms)
@@ -205,32 +212,42 @@ def consume(
 
 
 class _Reader:
+    """Digests the records that a consumer receives, and counts their bytes.
+
+    `until` has each partition's log end offset. Records below the offsets in `cold_below` count as
+    *cold*, which means read from the object store.
+    """
+
     def __init__(
         self, until: Mapping[int, int], cold_below: Mapping[int, int], progress: Progress
     ) -> None:
         self.digests = {partition: PartitionDigest() for partition in until}
         self.cold_bytes = 0
-        self._wanted = sum(until.values())
+        self._wanted_records = sum(until.values())
         self._cold_below = cold_below
         self._progress = progress
-        self._moved = 0
+        self._read_bytes = 0
 
     def read_all(self, consumer: Consumer) -> None:
+        """Consumes until all records have arrived, or raises `TimeoutError` if none comes for `_IDLE_S`."""
         seen = 0
         last_record_s = time.monotonic()
-        while seen < self._wanted:
+        while seen < self._wanted_records:
             messages = consumer.consume(num_messages=10_000, timeout=1.0)
             if messages:
                 last_record_s = time.monotonic()
             elif time.monotonic() - last_record_s > _IDLE_S:
                 raise TimeoutError(
-                    f"{self._wanted - seen} of {self._wanted} records were not received"
+                    f"{self._wanted_records - seen} of {self._wanted_records} records were not received"
                 )
             seen += sum(self._take(message) for message in messages)
-            self._progress(self._moved)
+            self._progress(self._read_bytes)
 
     def _take(self, message: Message) -> bool:
-        """Adds a record; False for a transient error, which librdkafka retries by itself."""
+        """Adds a record to its digest and returns True.
+
+        Returns False if the message is a transient error, which librdkafka retries by itself.
+        """
         if (error := message.error()) is not None:
             if error.retriable() or error.code() == KafkaError.KAFKA_STORAGE_ERROR:
                 return False
@@ -241,7 +258,7 @@ class _Reader:
         key, value = message.key(), message.value()
         self.digests[partition].add(offset, message.timestamp()[1], key, value)
         size = len(key or b"") + len(value or b"")
-        self._moved += size
+        self._read_bytes += size
         if offset < self._cold_below.get(partition, 0):
             self.cold_bytes += size
         return True

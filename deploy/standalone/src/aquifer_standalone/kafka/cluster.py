@@ -113,14 +113,15 @@ class KafkaCluster:
         return self._ports[broker_id - 1]
 
     def _addresses(self, broker_id: int) -> dict[str, str]:
+        """Returns a broker's properties for its id, roles, listeners and log dirs. Broker 1 is also the controller."""
         controller = f"{LOOPBACK}:{self._controller.number}"
         listeners = f"PLAINTEXT://{self.address(broker_id)}"
-        first = broker_id == 1
-        if first:
+        is_controller = broker_id == 1
+        if is_controller:
             listeners += f",CONTROLLER://{controller}"
         return {
             "node.id": str(broker_id),
-            "process.roles": "broker,controller" if first else "broker",
+            "process.roles": "broker,controller" if is_controller else "broker",
             "controller.quorum.bootstrap.servers": controller,
             "listeners": listeners,
             "advertised.listeners": listeners,
@@ -128,6 +129,7 @@ class KafkaCluster:
         }
 
     def _plugin(self) -> dict[str, str]:
+        """Returns the properties that load Aquifer's plugin and point it at the services; none without a plugin."""
         settings = self.settings
         if settings.plugin is None:
             return {}
@@ -143,17 +145,18 @@ class KafkaCluster:
         return properties
 
     def _spec(self, broker_id: int, depends_on: Sequence[str]) -> ProcessSpec:
+        """Writes a broker's properties file, and returns the description of its process."""
         file = self._root / f"{name_of(broker_id)}.properties"
         file.write_bytes(format_properties(self.properties(broker_id)))
-        first = broker_id == 1
-        ports = [self._port(broker_id), *([self._controller] if first else [])]
+        is_controller = broker_id == 1
+        ports = [self._port(broker_id), *([self._controller] if is_controller else [])]
         address = self.address(broker_id)
         return ProcessSpec(
             name=name_of(broker_id),
             argv=self.settings.installation.argv("kafka.Kafka", str(file), jvm=self.settings.jvm),
             cwd=self._root,
             readiness=lambda: broker_serving(address, broker_id),
-            depends_on=tuple(depends_on) if first else (*depends_on, name_of(1)),
+            depends_on=tuple(depends_on) if is_controller else (*depends_on, name_of(1)),
             prepare=lambda: self._format(broker_id, file),
             ports=tuple(ports),
             ready_timeout_s=_READY_S,

@@ -97,6 +97,7 @@ async def install(version: str = NEWEST) -> KafkaInstallation:
 
 
 async def _checked_java() -> str:
+    """Returns the path of `java`, or raises `KafkaUnavailableError` if it is missing or too old."""
     java = _found_java()
     if java is None:
         raise KafkaUnavailableError(f"Apache Kafka needs Java {_MIN_JAVA} or newer: no java found")
@@ -115,6 +116,7 @@ def _found_java() -> str | None:
 
 
 async def _fetch(version: str, jars: Path) -> None:
+    """Downloads a release's jars into a temporary folder, and renames that to `jars` once it is complete."""
     pom = FILES / "pom.xml"
     with tempfile.TemporaryDirectory(dir=jars.parent, prefix=f"{version}-") as folder:
         fresh = Path(folder) / "jars"
@@ -141,11 +143,11 @@ async def maven(pom: Path, *arguments: str) -> None:
     if command is None:
         raise KafkaUnavailableError("this needs Maven: no mvn found")
     argv = (command, "--batch-mode", "--quiet", "--file", str(pom), *arguments)
-    for left in reversed(range(_MAVEN_ATTEMPTS)):
+    for attempts_left in reversed(range(_MAVEN_ATTEMPTS)):
         code, text = await _run_to_end(*argv)
         if code == 0:
             return
-        logger.warning("maven_failed", pom=str(pom), exit_code=code, attempts_left=left)
+        logger.warning("maven_failed", pom=str(pom), exit_code=code, attempts_left=attempts_left)
     raise KafkaUnavailableError(f"Maven failed on {pom}: {text[-_TAIL_BYTES:]}")
 
 

@@ -48,7 +48,11 @@ def _is_whole(jar: Path) -> bool:
 
 
 async def _build() -> None:
-    """Build in a separate folder, then move the complete jar into place with the timestamp of its sources."""
+    """Builds the plugin in a separate folder, and then moves the complete jar into place.
+
+    The jar gets the time at which the build started, so a source that changes during the build
+    counts as newer.
+    """
     started = time.time()
     with tempfile.TemporaryDirectory(dir=_BUILT, prefix="plugin-") as folder:
         await maven(_FOLDER / "pom.xml", "package", "-Dmaven.test.skip", f"-Dbuild.folder={folder}")

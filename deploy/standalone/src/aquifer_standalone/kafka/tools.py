@@ -31,13 +31,16 @@ class KafkaTools:
         """Consume records from offset 0 and return the output: one line per record, with tab-separated fields.
 
         Args:
-            shown: what precedes the value: timestamp, partition, offset, key; printed in this order.
-            options: of the consumer.
+            shown: the fields to print before the value, among timestamp, partition, offset and key.
+                They are always printed in that order.
+            options: further arguments of the consumer.
+            output: a file that gets the output, which is then not returned.
 
         Raises:
-            UnavailableError, TimeoutError: as `run`.
+            UnavailableError: the consumer failed.
+            TimeoutError: it did not end in time.
         """
-        # Before Kafka 4.2 the option had the old name; since then the old name prints a warning among the records.
+        # Kafka 4.2 renamed `--property`. From that release on, the old name prints a warning among the records.
         option = "--formatter-property" if self._installation.release >= (4, 2) else "--property"
         return await self.run(
             _CONSUMER,
@@ -54,10 +57,10 @@ class KafkaTools:
         timeout_s: float = 120.0,
         output: IO[bytes] | None = None,
     ) -> bytes:
-        """Run a tool with `--bootstrap-server` and return what it wrote to standard output, unless that is a file.
+        """Runs a tool with `--bootstrap-server`, and returns its standard output, unless that goes to `output`.
 
         Raises:
-            UnavailableError: it failed; the text has the end of its error output.
+            UnavailableError: the tool failed; the text has the end of its error output.
             TimeoutError: it did not end in time.
         """
         argv = self._installation.argv(
