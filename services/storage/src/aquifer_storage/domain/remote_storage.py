@@ -46,10 +46,12 @@ from aquifer_storage.domain.write.upload_claims import UploadClaims
 
 
 class RemoteStorage(RemoteStorageManager):
-    """Copies, reads, verifies, lists and deletes segments; see `RemoteStorageManager`.
+    """Implements `RemoteStorageManager`: copies, reads, verifies, lists and deletes segments.
 
     It owns the object store and closes it. Set `claim_uploads` for a store where other programs can
     start multipart uploads. `deleting` is the view of the store through which segments are deleted.
+    `held_chunks` is the disk cache. `identity` and `safeguards` decide whether this process may
+    change the store, which `require_identity` enforces.
     """
 
     def __init__(
@@ -187,11 +189,11 @@ class RemoteStorage(RemoteStorageManager):
         small_bytes: int,
         receive: Callable[[], Awaitable[LogSegmentData]],
     ) -> CopyResult:
-        """Like `copy_log_segment_data`, but reserves memory before receiving the small parts.
+        """Copies a segment whose indexes have yet to be received, after reserving memory for them.
 
         Args:
-            small_bytes: size of all parts besides the log.
-            receive: receives those parts.
+            small_bytes: The size of all the segment's parts besides the log.
+            receive: Receives those parts, and returns the segment's data.
         """
         await self.require_identity()
         async with self.writer.room(metadata, small_bytes):
@@ -205,7 +207,10 @@ class RemoteStorage(RemoteStorageManager):
         *,
         may_continue: bool = False,
     ) -> AsyncGenerator[memoryview]:
-        """The original log's bytes of a range of positions; `may_continue` reads ahead past its end."""
+        """Yields the log's bytes in a range of positions, whose end is inclusive.
+
+        With `may_continue`, it also reads ahead past the end of the range.
+        """
         return self._reader.fetch_log_segment(
             metadata, start_position, end_position, may_continue=may_continue
         )
@@ -239,7 +244,7 @@ class RemoteStorage(RemoteStorageManager):
         min_one_batch: bool = True,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncGenerator[tuple[int, memoryview]]:
-        """Like `fetch_records`, but yields each piece with its position in the log."""
+        """Yields whole batches from `fetch_offset` on, as pairs of position in the log and bytes."""
         return self._reader.fetch_records(
             metadata,
             fetch_offset,
@@ -260,13 +265,18 @@ class RemoteStorage(RemoteStorageManager):
         await self.delete_segment(metadata)
 
     async def delete_segment(self, metadata: RemoteLogSegmentMetadata) -> bool:
-        """Deletes the segment; returns whether the store had objects of it that Aquifer wrote."""
+        """Moves a segment to the trash or deletes it, and drops it from all caches.
+
+        Returns whether the store had objects of the segment that Aquifer wrote.
+        """
         await self.require_identity()
         was_ours = await self.writer.delete(metadata)
         self._manifests.forget(metadata)
         cached = self._tables.peek(metadata)
         self._tables.forget(metadata)
-        if cached is not None:  # the chunks of a restored segment are cached under its origin's id
+        if cached is not None:
+            # The chunks of a segment restored from the trash are cached under the id of the deleted
+            # segment, which the cached table has.
             metadata = cached.metadata
         self.chunks.forget(metadata)
         if self._held_chunks is not None:
@@ -316,7 +326,7 @@ class RemoteStorage(RemoteStorageManager):
     async def list_owned_segments(
         self, prefix: str = ""
     ) -> AsyncIterator[tuple[StoredSegment, SegmentOwner | None]]:
-        """Like `list_stored_segments`, with the owner that each manifest names."""
+        """Yields each stored segment under a prefix, with the owner that its manifest names."""
         async with aclosing(self._manifests.list(prefix)) as listing:
             async for stored in listing:
                 yield stored.stored_segment(), stored.manifest.owner

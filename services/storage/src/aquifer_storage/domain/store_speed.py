@@ -33,9 +33,10 @@ class Samples:
         return self._sorted[int(len(self._sorted) * fraction)]
 
     def expected(self, fraction: float = 0.5) -> float:
-        """Return a quantile, or that of the last few values if it is higher.
+        """Returns the quantile of all values, or that of the last few values if it is higher.
 
-        The first alone follows a store that has become slower only after a gigabyte of reads.
+        The quantile of all values alone would show that a store has slowed down only after a
+        gigabyte of reads.
         """
         latest = sorted(islice(reversed(self._values), _LATEST_SAMPLES)) or [0.0]
         return max(self.quantile(fraction), latest[int(len(latest) * fraction)])

@@ -1,4 +1,7 @@
-"""Finds and opens the segment that a sequential reader reaches next."""
+"""Finds and opens the segment that a sequential reader reaches next.
+
+To *open* a segment is to load its chunk table. A *hint* is the next segment as the caller names it.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -33,21 +36,32 @@ class NextSegments:
     def __init__(self, manifests: ManifestStore, tables: ChunkTables) -> None:
         self._manifests = manifests
         self._tables = tables
+        # By segment id, the segment after it; None while that is being searched, or if none exists.
         self._next: TTLCache[KafkaUuid, RemoteLogSegmentMetadata | None] = TTLCache(
             _MAX_SEGMENTS, _TTL_S
         )
-        self._expected: TTLCache[TopicIdPartition, int] = TTLCache(_MAX_SEGMENTS, _SHARED_TTL_S)
-        self._shared: TTLCache[TopicIdPartition, bool] = TTLCache(_MAX_SEGMENTS, _SHARED_TTL_S)
+        # The offset at which a partition's sequential reader should enter the next segment.
+        self._expected_offsets: TTLCache[TopicIdPartition, int] = TTLCache(
+            _MAX_SEGMENTS, _SHARED_TTL_S
+        )
+        # The partitions whose reader gets some of its segments from other storage services.
+        self._served_by_others: TTLCache[TopicIdPartition, bool] = TTLCache(
+            _MAX_SEGMENTS, _SHARED_TTL_S
+        )
         self._tasks = TaskOwner()
 
     def observe(self, segment: ReadableSegment, number: int, plan: ReadPlan) -> None:
-        """Note a read. If a sequential reader skips whole segments, other replicas serve those, and `find` stops."""
+        """Notes the read of chunk `number`, to detect a sequential reader that skips whole segments.
+
+        Other storage services must be serving the skipped segments, so `find` stops looking ahead
+        in that partition for a while.
+        """
         metadata = segment.metadata
         partition, start = metadata.topic_id_partition, metadata.start_offset
         if plan.is_sequential and number + 1 == len(segment.table):
-            self._expected[partition] = metadata.end_offset + 1
-        elif plan.is_seek and number == 0 and start > self._expected.get(partition, start):
-            self._shared[partition] = True
+            self._expected_offsets[partition] = metadata.end_offset + 1
+        elif plan.is_seek and number == 0 and start > self._expected_offsets.get(partition, start):
+            self._served_by_others[partition] = True
 
     def find(
         self,
@@ -55,8 +69,13 @@ class NextSegments:
         hint: RemoteLogSegmentMetadata | None,
         on_opened: Callable[[ReadableSegment], None],
     ) -> ReadableSegment | None:
-        """Return the next segment if it is open. Otherwise open it in the background, once a minute at most."""
-        if metadata.topic_id_partition in self._shared:
+        """Returns the segment after `metadata` if it is already open, and otherwise None.
+
+        It opens that segment in the background and then calls `on_opened`. It tries that at most
+        once a minute, unless the hint changes. Partitions that other storage services also serve
+        are skipped.
+        """
+        if metadata.topic_id_partition in self._served_by_others:
             return None
         key = metadata.segment_id.id
         known = self._next.get(key)
@@ -77,11 +96,16 @@ class NextSegments:
         hint: RemoteLogSegmentMetadata | None,
         on_opened: Callable[[ReadableSegment], None],
     ) -> None:
+        """Opens the hinted or else the listed next segment, and passes it to `on_opened`.
+
+        Without a hint the reader is probably Apache Kafka, so the segment's indexes are prefetched
+        too.
+        """
         try:
             if (following := hint or await self._search(metadata)) is not None:
                 self._next[metadata.segment_id.id] = following
                 on_opened(await self._tables.get(following, with_indexes=hint is None))
-        except AquiferError as error:  # the reader gets the error itself if it arrives there
+        except AquiferError as error:  # The reader gets the error if it reaches that segment.
             logger.info(
                 "read_ahead_failed", segment_id=str(metadata.segment_id), error=error.message
             )

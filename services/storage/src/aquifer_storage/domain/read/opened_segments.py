@@ -27,15 +27,15 @@ class OpenedSegments:
         self._transforms = transforms
 
     async def get(self, metadata: RemoteLogSegmentMetadata) -> OpenedSegment:
-        """Return a segment's manifest and transform.
+        """Returns a segment's manifest, and the transform that decrypts and decompresses its data.
 
-        The manifest is reread if its key is missing, because another process may have rewrapped it
-        since it was cached.
+        If the key ring lacks the key that the manifest names, the manifest is read again. Another
+        process may have rewrapped the data key since the manifest was cached.
 
         Raises:
-            RemoteResourceNotFoundError: the segment is not in the store.
-            CorruptSegmentError: the manifest is corrupt.
-            PreconditionError: the key that wrapped the segment's data key is missing.
+            RemoteResourceNotFoundError: The segment is not in the store.
+            CorruptSegmentError: The manifest is corrupt.
+            PreconditionError: The key that wrapped the segment's data key is missing.
         """
         manifest = (await self._manifests.get(metadata)).manifest
         try:

@@ -1,4 +1,9 @@
-"""Detects sequential readers and sizes their requests to the store."""
+"""Detects sequential readers and sizes their requests to the store.
+
+A reader's *window* is how many bytes are loaded ahead of it. A *seek* is a read that continues no
+earlier one. A store is *far* if its latency is high. In a `ReadPlan`, a missing chunk within
+`trigger_bytes` starts a request of about `request_bytes`, and loading stops at `limit_bytes`.
+"""
 
 import math
 from collections import OrderedDict, deque
@@ -55,6 +60,8 @@ class _Rate:
 
 @dataclass(slots=True)
 class _Reader:
+    """One reader's progress. `positions` has the offsets after its last few chunks, oldest first."""
+
     read_bytes: int = 0
     rate: _Rate = field(default_factory=_Rate)
     positions: deque[int] = field(default_factory=deque)
@@ -97,31 +104,45 @@ class ReadAhead:
         now_s: float,
         is_cached: bool = True,
     ) -> ReadPlan:
-        """Record the read of a chunk by a caller that wants `wanted_bytes` after it."""
+        """Records the read of a chunk, and returns what to load along with it.
+
+        A reader's first chunk is a seek. The reader counts as sequential, and gets a full window,
+        once it has read two thirds of a request.
+
+        Args:
+            offsets: The chunk's offsets. A reader that stopped at their start is continued.
+            wanted_bytes: How much the caller wants after the chunk.
+            is_cached: Whether the chunk is cached or being loaded.
+        """
         options = self._options
         request_bytes = options.read_size_bytes
         wanted_bytes = min(wanted_bytes, max(options.read_ahead_bytes, request_bytes))
         self._note_active(partition, now_s)
         reader = self._readers.get((partition, offsets.start))
+        # Only a chunk that starts where a reader last stopped continues that reader.
         if reader is None or reader.positions[-1] != offsets.start:
             if (partition, offsets.stop) in self._readers:
-                # The chunk was read before. If it is still cached, loading is left to the plan of the next new chunk.
+                # The chunk was read before. If it is still cached, loading is left to the plan of
+                # the next new chunk.
                 if is_cached:
                     return ReadPlan(0, 0, request_bytes)
                 return self._seek(chunk_bytes, wanted_bytes)
             reader = _Reader()
         read_bytes = reader.read_bytes
-        rate, total = reader.rate.add(chunk_bytes, now_s), self._total.add(chunk_bytes, now_s)
+        rate, total_rate = reader.rate.add(chunk_bytes, now_s), self._total.add(chunk_bytes, now_s)
         self._advance(reader, partition, offsets.stop, chunk_bytes)
         if not read_bytes:
             return self._seek(chunk_bytes, wanted_bytes)
+        # The smallest of: the configured maximum, what keeps enough requests in flight, this
+        # reader's share of half the cache, and what it reads in `_MAX_AHEAD_S`.
         window = min(
             options.read_ahead_bytes,
             self._speed.parallel_gets(request_bytes) * request_bytes,
-            int(options.chunk_cache_bytes / 2 * rate / max(total, 1)),
+            int(options.chunk_cache_bytes / 2 * rate / max(total_rate, 1)),
             int(_MAX_AHEAD_S * rate),
         )
-        # Flow control lets a stream run some MiB past its reader, which alone proves nothing.
+        # Flow control lets a stream run some MiB past what its client has read, so a short run
+        # does not prove that the reader is sequential.
         if 3 * read_bytes < 2 * request_bytes or not window:
             ahead_bytes = min(window, 2 * read_bytes) if self.is_far else 0
             return ReadPlan(wanted_bytes, max(wanted_bytes, ahead_bytes), request_bytes)
@@ -130,17 +151,26 @@ class ReadAhead:
         return ReadPlan(trigger_bytes, max(wanted_bytes, window), request_bytes, is_sequential=True)
 
     def _seek(self, chunk_bytes: int, wanted_bytes: int) -> ReadPlan:
+        """Returns the plan for a seek.
+
+        From a near store, or without spare cache, it loads only the wanted bytes. From a far store
+        it splits them over several requests, and loads a little extra for the next fetches.
+        """
         options = self._options
         request_bytes = options.read_size_bytes
-        # Seeks share only a quarter of the cache, because the earliest ones took larger shares.
+        # The partitions being read share only a quarter of the cache for seeks, because the
+        # earliest seeks saw fewer partitions and took larger shares.
         spare_bytes = options.chunk_cache_bytes // 4 // len(self._active_s) - wanted_bytes
         if spare_bytes <= 0 or not self.is_far:
             return ReadPlan(wanted_bytes, wanted_bytes, request_bytes, is_seek=True)
         # Use several connections, and let the last run on to cover the next fetches.
-        tail_bytes = min(options.read_ahead_bytes, request_bytes // 4, spare_bytes)
-        share = (chunk_bytes + wanted_bytes) // _SEEK_REQUESTS + 1
+        extra_bytes = min(options.read_ahead_bytes, request_bytes // 4, spare_bytes)
+        split_request_bytes = (chunk_bytes + wanted_bytes) // _SEEK_REQUESTS + 1
         return ReadPlan(
-            wanted_bytes, wanted_bytes + tail_bytes, min(request_bytes, share), is_seek=True
+            wanted_bytes,
+            wanted_bytes + extra_bytes,
+            min(request_bytes, split_request_bytes),
+            is_seek=True,
         )
 
     def _note_active(self, partition: TopicIdPartition, now_s: float) -> None:
@@ -152,6 +182,11 @@ class ReadAhead:
     def _advance(
         self, reader: _Reader, partition: TopicIdPartition, offset: int, size_bytes: int
     ) -> None:
+        """Moves a reader past a chunk, so that a read from `offset` finds the reader.
+
+        The reader also stays registered under its last few offsets, `_REWIND_CHUNKS` in all, which
+        reveals a chunk that is read again.
+        """
         reader.read_bytes += size_bytes
         reader.positions.append(offset)
         self._readers[partition, offset] = reader

@@ -16,16 +16,19 @@ from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 
 
 def with_chunk_starts(data: bytes, base_offset: int, table: RemoteLogIndex) -> bytes:
-    """Returns the index in which each entry at the start of a chunk has that chunk's first offset."""
+    """Returns the offset index `data`, with each entry at a chunk's start set to its first offset.
+
+    An entry is changed only if the offsets stay strictly ascending. No entry is added.
+    """
     index, changed = OffsetIndex(data, base_offset), bytearray(data)
     slots = range(len(index))
     for number in range(1, len(table)):
-        position, first = table.start_position(number), table.entries[number].first_offset
+        position, first_offset = table.start_position(number), table.entries[number].first_offset
         slot = bisect_left(slots, position, key=lambda slot: index[slot].position)
         if slot == len(index) or index[slot].position != position:
             continue
-        if (index[slot - 1].offset if slot else base_offset) < first < index[slot].offset:
+        if (index[slot - 1].offset if slot else base_offset) < first_offset < index[slot].offset:
             start = slot * OFFSET_INDEX_ENTRY_BYTES
-            entry = encode_entry(first - base_offset, position)
+            entry = encode_entry(first_offset - base_offset, position)
             changed[start : start + OFFSET_INDEX_ENTRY_BYTES] = entry
     return bytes(changed)

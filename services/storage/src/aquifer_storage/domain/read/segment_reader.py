@@ -60,7 +60,12 @@ class SegmentReader:
         *,
         may_continue: bool = False,
     ) -> AsyncGenerator[memoryview]:
-        """Yield the log's bytes of a range of positions, chunk by chunk."""
+        """Yields the bytes of the log in a range of positions, chunk by chunk.
+
+        Args:
+            end_position: The last position, inclusive; None for the end of the segment.
+            may_continue: The caller may go on to read past `end_position`, so read ahead of it.
+        """
         check_position_range(start_position, end_position)
         segment = await self._tables.get(metadata)
         size_bytes = segment.table.data_size_bytes
@@ -73,20 +78,27 @@ class SegmentReader:
                 metadata={"position": str(start_position), "sizeBytes": str(size_bytes)},
             )
         end = size_bytes if end_position is None else min(end_position + 1, size_bytes)
-        numbers = segment.table.chunks_between(start_position, end - 1)
+        chunk_numbers = segment.table.chunks_between(start_position, end - 1)
         wanted_end, is_bounded = end, end_position is not None and not may_continue
         if not is_bounded and (end_position is None or self._chunks.is_far):
-            # Apache Kafka names no end. Its index may point one batch early, and it reads one fetch from there.
-            skipped = min(segment.end_position(numbers[0]), start_position + _FETCH_BYTES)
-            wanted_end = skipped + min(_FETCH_BYTES, 4 * segment.size_bytes(numbers[0]))
-        # A consumer sends its second fetch before its program has seen the first record.
+            # Apache Kafka does not say where it will stop, so estimate that. Its index may point
+            # one batch early. It skips that batch and then reads one fetch.
+            after_skipped_batch = min(
+                segment.end_position(chunk_numbers[0]), start_position + _FETCH_BYTES
+            )
+            wanted_end = after_skipped_batch + min(
+                _FETCH_BYTES, 4 * segment.size_bytes(chunk_numbers[0])
+            )
+        # A second fetch is likely: a consumer sends it before its program sees the first record.
         likely_bytes = min(_FETCH_BYTES, end - start_position) if may_continue else 0
-        for number in numbers:
-            base = segment.table.start_position(number)
+        for number in chunk_numbers:
+            chunk_start = segment.table.start_position(number)
             async with self._chunks.open(
                 segment, number, wanted_end, is_bounded=is_bounded, likely_bytes=likely_bytes
             ) as chunk:
-                yield memoryview(chunk.data)[max(start_position - base, 0) : end - base]
+                yield memoryview(chunk.data)[
+                    max(start_position - chunk_start, 0) : end - chunk_start
+                ]
 
     async def fetch_records(
         self,
@@ -97,8 +109,14 @@ class SegmentReader:
         min_one_batch: bool,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncGenerator[tuple[int, memoryview]]:
-        """Yield whole record batches from the one that holds an offset, or the next, with their
-        positions in the log.
+        """Yields whole record batches, at most `max_bytes` in all, as (position in the log, bytes).
+
+        It starts at the batch that holds `fetch_offset`, or at the next one if none does, and
+        yields one piece per chunk.
+
+        Args:
+            min_one_batch: Yield the first batch even if it is larger than `max_bytes`.
+            next_segment: The segment after this one, if known, for read-ahead.
         """
         if max_bytes <= 0:
             raise InvalidRequestError(f"max_bytes is {max_bytes}; it must be positive")
@@ -110,15 +128,16 @@ class SegmentReader:
             )
         segment = await self._tables.get(metadata)
         table = segment.table
-        number = table.find_by_offset(fetch_offset)
+        chunk_number = table.find_by_offset(fetch_offset)
         left_bytes = max_bytes
-        while number is not None and number < len(table) and left_bytes > 0:
-            wanted_end = table.start_position(number) + left_bytes
-            if fetch_offset > table.entries[number].first_offset:
-                # The offset may be anywhere in the chunk, and a second round trip costs more than a chunk.
-                wanted_end += segment.size_bytes(number)
+        while chunk_number is not None and chunk_number < len(table) and left_bytes > 0:
+            wanted_end = table.start_position(chunk_number) + left_bytes
+            if fetch_offset > table.entries[chunk_number].first_offset:
+                # The offset may be near the chunk's end, so ask for one chunk more. A second round
+                # trip would cost more than that.
+                wanted_end += segment.size_bytes(chunk_number)
             async with self._chunks.open(
-                segment, number, wanted_end, next_segment=next_segment
+                segment, chunk_number, wanted_end, next_segment=next_segment
             ) as chunk:
                 start, end = chunk.batches.choose(
                     fetch_offset,
@@ -126,11 +145,14 @@ class SegmentReader:
                     min_one_batch=min_one_batch and left_bytes == max_bytes,
                 )
                 if end > start:
-                    yield table.start_position(number) + start, memoryview(chunk.data)[start:end]
+                    yield (
+                        table.start_position(chunk_number) + start,
+                        memoryview(chunk.data)[start:end],
+                    )
                 if end < len(chunk.data):
                     return
             left_bytes -= end - start
-            number += 1
+            chunk_number += 1
 
     async def fetch_seek_index(self, metadata: RemoteLogSegmentMetadata) -> bytes:
         """Return the offset index with the first offsets of the chunks."""
@@ -139,7 +161,7 @@ class SegmentReader:
         return await self._threads.run(with_chunk_starts, data, metadata.start_offset, table)
 
     async def fetch_index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
-        """Return a whole index, checked against the manifest."""
+        """Returns a whole index, decrypted if necessary and checked against the manifest."""
         if index_type is IndexType.OFFSET:  # Kafka goes on to read the other indexes and the log
             self._tables.prefetch(metadata)
         opened = await self._opened.get(metadata)

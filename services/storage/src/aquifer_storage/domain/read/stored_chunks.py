@@ -37,14 +37,14 @@ class StoredChunks:
     async def read(
         self, segment: ReadableSegment, numbers: Sequence[int]
     ) -> AsyncGenerator[tuple[int, bytes | CorruptSegmentError]]:
-        """Yield each chunk's original bytes, or its error, as it arrives.
+        """Yields each chunk's number with its original bytes or its error, as the chunks arrive.
 
-        Adjacent chunks that are not on disk are read with one request. When the store's response
-        ends early, so does this.
+        Chunks in the disk cache come first. Adjacent chunks that are not on disk are read with one
+        request. If the store's response ends early, its remaining chunks are not yielded.
 
         Raises:
-            RemoteStorageUnavailableError: the store does not respond.
-            RemoteResourceNotFoundError: the `.log` object is not in the store.
+            RemoteStorageUnavailableError: The store does not respond.
+            RemoteResourceNotFoundError: The `.log` object is not in the store.
         """
         missing: list[int] = []
         for number in numbers:
@@ -58,26 +58,31 @@ class StoredChunks:
                     yield result
 
     async def hold(self, segment: ReadableSegment, numbers: Sequence[int], size_bytes: int) -> int:
-        """Put the first of some chunks on disk, up to a size; returns how many, 0 when nothing is kept on disk.
+        """Loads the leading chunks of `numbers` into the disk cache, until they reach `size_bytes`.
+
+        Returns how many chunks that is, or 0 if there is no disk cache.
 
         Raises:
-            CorruptSegmentError: a chunk is corrupt; also what `read` raises.
+            CorruptSegmentError: A chunk is corrupt.
+            RemoteStorageUnavailableError: The store does not respond.
+            RemoteResourceNotFoundError: The `.log` object is not in the store.
         """
         if self._disk_cache is None:
             return 0
-        chosen: list[int] = []
+        leading: list[int] = []
         for number in numbers:
-            chosen.append(number)
+            leading.append(number)
             size_bytes -= segment.size_bytes(number)
             if size_bytes <= 0:
                 break
-        async with aclosing(self.read(segment, chosen)) as chunks:
+        async with aclosing(self.read(segment, leading)) as chunks:
             async for _, chunk in chunks:
                 if isinstance(chunk, CorruptSegmentError):
                     raise chunk
-        return len(chosen)
+        return len(leading)
 
     async def _from_disk(self, segment: ReadableSegment, number: int) -> bytes | None:
+        """Returns a chunk's original bytes from the disk cache; None if it is absent or corrupt."""
         if self._disk_cache is None:
             return None
         key = segment.key(number)
@@ -94,6 +99,10 @@ class StoredChunks:
     async def _from_store(
         self, segment: ReadableSegment, numbers: Sequence[int]
     ) -> AsyncGenerator[tuple[int, bytes | CorruptSegmentError]]:
+        """Reads adjacent chunks with one request, and yields each number with the bytes or the error.
+
+        Intact chunks also go into the disk cache, in their stored form.
+        """
         data_ids = [segment.table.entries[number].data_id for number in numbers]
         lengths = [data_id.stored_length_bytes for data_id in data_ids]
         key = self._keys.of(segment.metadata).log

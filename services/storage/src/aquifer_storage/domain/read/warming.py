@@ -35,25 +35,33 @@ class SegmentWarmer:
     async def warm(
         self, metadata: RemoteLogSegmentMetadata, start_position: int, end_position: int | None
     ) -> AsyncGenerator[WarmProgress]:
-        """Load chunks from the start of a range until the caches are full, yielding progress.
+        """Loads the chunks of a range of positions into the caches, and yields the progress.
+
+        The first chunks go into memory, up to half the memory cache, and the rest to the disk
+        cache. Without a disk cache it stops there. `end_position` is inclusive, and None means the
+        segment's end.
 
         Raises:
-            InvalidRequestError: the range is invalid.
-            RemoteResourceNotFoundError: the segment is not in the store.
-            CorruptSegmentError: a chunk is corrupt.
+            InvalidRequestError: The range is invalid.
+            RemoteResourceNotFoundError: The segment is not in the store.
+            CorruptSegmentError: A chunk is corrupt.
         """
         check_position_range(start_position, end_position)
         segment = await self._tables.get(metadata)
         size_bytes = segment.table.data_size_bytes
         end = size_bytes - 1 if end_position is None else min(end_position, size_bytes - 1)
-        numbers = segment.table.chunks_between(start_position, end) if start_position <= end else ()
-        total_bytes = sum(map(segment.size_bytes, numbers))
+        remaining_chunks = (
+            segment.table.chunks_between(start_position, end) if start_position <= end else ()
+        )
+        total_bytes = sum(map(segment.size_bytes, remaining_chunks))
         warmed_bytes = 0
         memory_bytes = self._chunks.cache.capacity_bytes // 2
-        while numbers and (
-            count := await self._chunks.load(segment, numbers, memory_bytes - warmed_bytes)
+        while remaining_chunks and (
+            loaded_count := await self._chunks.load(
+                segment, remaining_chunks, memory_bytes - warmed_bytes
+            )
         ):
-            warmed_bytes += sum(map(segment.size_bytes, numbers[:count]))
-            numbers = numbers[count:]
+            warmed_bytes += sum(map(segment.size_bytes, remaining_chunks[:loaded_count]))
+            remaining_chunks = remaining_chunks[loaded_count:]
             yield WarmProgress(warmed_bytes=warmed_bytes, total_bytes=total_bytes)
         yield WarmProgress(warmed_bytes=warmed_bytes, total_bytes=total_bytes, done=True)

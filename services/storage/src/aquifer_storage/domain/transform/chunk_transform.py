@@ -49,9 +49,10 @@ class SegmentTransform:
         return 0 if self.cipher is None else TAG_BYTES
 
     def encode(self, number: int, chunk: Chunk) -> StoredChunk:
-        """Encode a chunk for storage. Call it only once per number.
+        """Compresses and encrypts a chunk, as far as this segment uses either.
 
-        A chunk of which most was compressed by its producer is not compressed again.
+        Call it only once per chunk `number`, which is part of the cipher's nonce. A chunk is not
+        compressed if its producers have already compressed more than half of its bytes.
         """
         pieces, is_compressed = chunk.pieces, False
         if self.codec == zstd_codec.ZSTD and 2 * chunk.compressed_bytes <= chunk.size_bytes:
@@ -67,10 +68,10 @@ class SegmentTransform:
         return StoredChunk(pieces=[sealed], is_compressed=is_compressed, is_encrypted=True)
 
     def decode(self, number: int, entry: RemoteLogIndexEntry, data: bytes) -> bytes:
-        """Decode a stored chunk.
+        """Decrypts and decompresses stored chunk `number`, and returns its original bytes.
 
         Raises:
-            CorruptSegmentError: the bytes are not this chunk of this segment.
+            CorruptSegmentError: The bytes are not this chunk of this segment.
         """
         data_id = entry.data_id
         if data_id.is_encrypted != (self.cipher is not None):
@@ -94,10 +95,10 @@ class SegmentTransform:
         return data if self.cipher is None else self.cipher.seal(_position_of(part), [data])
 
     def open_part(self, part: BundlePart, data: bytes) -> bytes:
-        """Decode a stored index part.
+        """Returns a stored index, decrypted if the segment is encrypted.
 
         Raises:
-            CorruptSegmentError: the bytes are not this part of this segment.
+            CorruptSegmentError: The bytes are not this part of this segment's index bundle.
         """
         opened = data if self.cipher is None else self.cipher.open(_position_of(part), data)
         if opened is None:

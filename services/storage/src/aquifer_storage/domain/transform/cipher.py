@@ -85,6 +85,7 @@ class SegmentCipher:
         return opened
 
     def _associated(self, position: ContentPosition) -> bytes:
+        """Returns GCM's associated data, which binds a ciphertext to this segment and position."""
         return _ASSOCIATED.pack(
             _MAGIC,
             _VERSION,

@@ -1,4 +1,9 @@
-"""Data keys of segments: new ones for copies, unwrapped ones for reads."""
+"""Data keys of segments: new ones for copies, unwrapped ones for reads.
+
+Each encrypted segment has a random *data key*. The *envelope* in its manifest holds that key,
+wrapped (encrypted) with a key of the key ring. New envelopes use the ring's *active* key. A
+*transform* compresses and encrypts one segment's data, and reverses both.
+"""
 
 import secrets
 
@@ -72,19 +77,19 @@ class SegmentTransforms:
         )
 
     async def envelope_of(self, transform: SegmentTransform) -> Envelope | None:
-        """Return the envelope for the manifest of a copy, with the data key wrapped by the key that is active now.
+        """Returns the envelope for a finished copy's manifest, wrapped with the currently active key.
 
         A copy may take hours, and the key that was active at its start may have been retired
-        because no manifest named it.
+        because no manifest named it. Returns None if the segment is not encrypted.
 
         Raises:
-            PreconditionError: the active key cannot be used.
+            PreconditionError: The active key cannot be used.
         """
-        begun, cipher, ring = transform.envelope, transform.cipher, self.key_ring
-        if begun is None or cipher is None or ring is None:
-            return begun
-        if await ring.active_key_id() == begun.key.key_id:
-            return begun
+        initial_envelope, cipher, ring = transform.envelope, transform.cipher, self.key_ring
+        if initial_envelope is None or cipher is None or ring is None:
+            return initial_envelope
+        if await ring.active_key_id() == initial_envelope.key.key_id:
+            return initial_envelope
         return Envelope(key=await ring.wrap(cipher.data_key))
 
     async def open(self, segment_id: KafkaUuid, envelope: Envelope | None) -> SegmentTransform:

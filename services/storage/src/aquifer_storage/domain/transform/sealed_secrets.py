@@ -17,7 +17,10 @@ _NONCE: Final = bytes(12)
 
 
 async def seal(ring: KeyWrapper | None, secret: bytes, purpose: str) -> tuple[bytes, str]:
-    """Returns the sealed secret, and the id of the key that it needs.
+    """Encrypts a secret with a new data key, so that it can be decrypted only for `purpose`.
+
+    Returns the sealed secret, which includes the wrapped data key, and the id of the ring's key
+    that is needed to unseal it.
 
     Raises:
         PreconditionError: There is no key ring.
@@ -36,10 +39,10 @@ async def seal(ring: KeyWrapper | None, secret: bytes, purpose: str) -> tuple[by
 
 
 async def unseal(ring: KeyWrapper | None, sealed: bytes, purpose: str) -> bytes:
-    """Inverts `seal`.
+    """Decrypts and returns a secret that `seal` has encrypted for the same `purpose`.
 
     Raises:
-        PreconditionError: The key is missing.
+        PreconditionError: The ring's key is missing.
         InvalidRequestError: The secret is damaged, or was sealed for another purpose.
     """
     try:

@@ -17,10 +17,10 @@ _SAMPLE_BYTES: Final = 16 * 1024
 
 
 def compress(pieces: Sequence[Buffer], level: int) -> list[bytes] | None:
-    """Compress pieces as one; none when that saves less than one part in 32 (3 %).
+    """Compresses the pieces as one frame; returns None if that saves less than 1/32 (3 %).
 
-    Large inputs are sampled first, so incompressible data costs little. Releases the interpreter
-    lock.
+    For a large input a sample is compressed first, so that incompressible data costs little. It
+    releases the interpreter lock.
     """
     size_bytes = sum(len(piece) for piece in pieces)
     if (
@@ -32,6 +32,7 @@ def compress(pieces: Sequence[Buffer], level: int) -> list[bytes] | None:
 
 
 def _frame(pieces: Sequence[Buffer], level: int) -> list[bytes] | None:
+    """Returns the pieces of one zstd frame, or None if compression saves too little."""
     size_bytes = sum(len(piece) for piece in pieces)
     # Chunks have their own CRC.
     compressor = zstandard.ZstdCompressor(level=level, write_checksum=False)
@@ -43,16 +44,16 @@ def _frame(pieces: Sequence[Buffer], level: int) -> list[bytes] | None:
 
 
 def _sample(pieces: Sequence[Buffer], size_bytes: int) -> bytes:
-    """Sample bytes evenly across the pieces."""
+    """Returns samples of up to `_SAMPLE_BYTES` each, taken at even distances and concatenated."""
     samples: list[memoryview] = []
-    stride, position, wanted = size_bytes // _SAMPLES, 0, 0
+    stride, piece_start, next_sample_start = size_bytes // _SAMPLES, 0, 0
     for piece in pieces:
         view = memoryview(piece)
-        while wanted < position + len(view):
-            start = wanted - position
+        while next_sample_start < piece_start + len(view):
+            start = next_sample_start - piece_start
             samples.append(view[start : start + _SAMPLE_BYTES])
-            wanted += stride
-        position += len(view)
+            next_sample_start += stride
+        piece_start += len(view)
     return b"".join(samples)
 
 

@@ -27,9 +27,9 @@ class TrashKeys:
         self._transforms = transforms
 
     async def references(self) -> AsyncGenerator[KeyReference]:
-        """Yields a reference for each encrypted segment.
+        """Yields, for each encrypted segment in the trash, the ring's key that it needs.
 
-        One without a readable manifest cannot be restored, so it needs no key.
+        A segment without a readable manifest cannot be restored, so it needs no key.
         """
         read = in_order(self._entries.of_topic(), self._entries.read, _AT_ONCE)
         async with aclosing(read) as results:
@@ -38,10 +38,12 @@ class TrashKeys:
                     yield KeyReference(key_id=envelope.key.key_id, kind="trash", object_key=key)
 
     async def rewrap(self, key_id: str) -> int:
-        """Moves the entries that need a key to the active one, and returns their number. Idempotent.
+        """Rewraps with the active key each data key in the trash that is wrapped with `key_id`.
+
+        Returns the number of entries that were rewritten. It is idempotent.
 
         Raises:
-            PreconditionError: One of the two keys is missing.
+            PreconditionError: The key `key_id` or the active key is missing.
         """
 
         async def rewrap(entry: TrashEntry) -> bool:

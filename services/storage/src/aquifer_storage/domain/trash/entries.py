@@ -1,11 +1,13 @@
 """The objects of the trash.
 
-An entry holds the manifest of a deleted segment, whose data objects stay where they are. Its key is
-the segment's own below `_aquifer/trash/`, followed by all that a listing or a purge needs, so that
-neither has to read it.
+An *entry* holds the manifest of a deleted segment, whose data objects stay where they are. The
+entry's key is the segment's own below `_aquifer/trash/`, followed by all that a listing or a purge
+needs, so that neither has to read the entry.
 
-A pin in the same folder names the restored segment that uses a deleted one's data. The mark at the
-manifest key does not suffice, because a deletion that arrives late removes whatever is at that key.
+A restored segment does not copy its data. It is the *holder* of the data objects of a deleted
+segment, its *origin*. A *pin* in the trash's folder names the holder of an origin's data. The mark
+that a restore also leaves at the origin's manifest key does not suffice, because a deletion that
+arrives late removes whatever is at that key.
 """
 
 import hashlib
@@ -121,20 +123,28 @@ class TrashEntries:
         await self._objects.put(self.pin_of(origin), encode_restored(target))
 
     async def repair_pin(self, origin: SegmentKeys, holder: SegmentKeys) -> None:
-        """Pins the data of `origin` for a live segment, unless it is pinned for a live one from
-        which `holder` was not restored.
+        """Pins the data of `origin` for the live segment `holder`, unless the existing pin is valid.
+
+        The existing pin stays if it names `holder`, or names another live segment from which
+        `holder` was not restored.
         """
         if (target := await self._pinned_for(origin)) is not None:
             pinned = keys_of_manifest(self._keys.prefix + target)
-            own, other = map(self._keys.segment_id_of, (holder, pinned))
-            is_later = own.id == restored_id(own.topic_id_partition.topic_id, other.id)
-            if own == other or (not is_later and await self._objects.size_bytes(pinned.manifest)):
+            holder_id, pinned_id = map(self._keys.segment_id_of, (holder, pinned))
+            is_restored_from_pinned = holder_id.id == restored_id(
+                holder_id.topic_id_partition.topic_id, pinned_id.id
+            )
+            if holder_id == pinned_id or (
+                not is_restored_from_pinned and await self._objects.size_bytes(pinned.manifest)
+            ):
                 return
         await self.pin(origin, holder)
 
     async def other_holder(self, origin: SegmentKeys, *own: SegmentKeys) -> str | None:
-        """Returns the topic folder of the segment that uses the data of `origin`, unless that is
-        one of `own` or is gone.
+        """Returns the topic folder of the segment that the pin of `origin` names.
+
+        Returns None if there is no pin, if that segment is one of `own`, or if it is neither live
+        nor in the trash.
         """
         target = await self._pinned_for(origin)
         if target is None or (holder := keys_of_manifest(self._keys.prefix + target)) in own:
@@ -170,17 +180,25 @@ class TrashEntries:
     async def of_topic(
         self, name: str = "", topic_id: KafkaUuid | None = None
     ) -> AsyncIterator[TrashEntry]:
-        """Yields the latest entry of each segment of all topics, or of those with a name or id, in
-        the order of their keys.
+        """Yields the latest entry of each deleted segment, in the order of their keys.
+
+        `name` and `topic_id`, where given, limit the result to matching topics.
         """
         prefix = f"{name}-{topic_id or ''}" if name else ""
         async for entry in self.below(prefix):
-            where = self.partition_of(entry) if name or topic_id else None
-            if not where or (name in ("", where.topic) and topic_id in (None, where.topic_id)):
+            # The prefix also matches longer topic names, so compare again.
+            partition = self.partition_of(entry) if name or topic_id else None
+            if not partition or (
+                name in ("", partition.topic) and topic_id in (None, partition.topic_id)
+            ):
                 yield entry
 
     async def below(self, prefix: str) -> AsyncIterator[TrashEntry]:
-        """Yields the latest entry of each segment whose key begins so, below the store's prefix."""
+        """Yields the latest entry of each segment whose key, after the store's prefix, has `prefix`.
+
+        Repeated attempts to delete a segment leave several entries, which are adjacent in the
+        listing. The keys of the older ones are collected in the latest entry's `earlier`.
+        """
         latest: TrashEntry | None = None
         async for entry in self._listed(prefix):
             if latest is not None and latest.keys == entry.keys:
@@ -203,24 +221,29 @@ class TrashEntries:
         return keys.log.removeprefix(self._keys.prefix).removesuffix(LOG_SUFFIX) + "."
 
     async def _listed(self, prefix: str) -> AsyncIterator[TrashEntry]:
-        pin = ""
+        """Yields every entry under a prefix, parsed from its key alone.
+
+        A pin sorts right before the entries of its segment, so the last pin seen decides
+        `is_pinned`.
+        """
+        last_pin_key = ""
         async for listed in self._objects.list_objects(self._folder + prefix):
             if listed.key.endswith(_PIN):
-                pin = listed.key
-            name = _NAME.fullmatch(listed.key, len(self._folder))
-            if name and self._keys.is_log(self._keys.prefix + name["base"] + LOG_SUFFIX):
+                last_pin_key = listed.key
+            fields = _NAME.fullmatch(listed.key, len(self._folder))
+            if fields and self._keys.is_log(self._keys.prefix + fields["base"] + LOG_SUFFIX):
                 yield TrashEntry(
-                    keys=keys_of_base(self._keys.prefix + name["base"]),
-                    start_offset=int(name["start"]),
-                    end_offset=int(name["end"]),
-                    stored_bytes=int(name["bytes"]),
-                    deleted_ms=int(name["deleted"]),
-                    keep_ms=int(name["keep"]),
-                    reason=name["reason"],
-                    cluster_digest=name["cluster"],
-                    was_restored=name["kind"] == "linked",
+                    keys=keys_of_base(self._keys.prefix + fields["base"]),
+                    start_offset=int(fields["start"]),
+                    end_offset=int(fields["end"]),
+                    stored_bytes=int(fields["bytes"]),
+                    deleted_ms=int(fields["deleted"]),
+                    keep_ms=int(fields["keep"]),
+                    reason=fields["reason"],
+                    cluster_digest=fields["cluster"],
+                    was_restored=fields["kind"] == "linked",
                     modified_ms=listed.modified_ms,
-                    is_pinned=pin == f"{self._folder}{name['base']}.{_PIN}",
+                    is_pinned=last_pin_key == f"{self._folder}{fields['base']}.{_PIN}",
                 )
 
 

@@ -28,9 +28,12 @@ class Intake(Enum):
 
 
 class TrashIntake:
-    """Asks metadata what becomes of a deleted segment, and moves its manifest to the trash if it is to be kept.
+    """Moves a deleted segment's manifest to the trash, if metadata says that it is to be kept.
 
-    Metadata decides because it knows why the segment goes, whoever deletes it.
+    Metadata decides because it knows why the segment goes, whoever deletes it. Its answer is a
+    *disposal*: `keep_ms` is this segment's time in the trash, and `grace_ms` is 0 if the cluster
+    has no trash at all. A restored segment has no data objects of its own, but uses those of its
+    *origin*, a deleted segment.
     """
 
     def __init__(
@@ -47,10 +50,13 @@ class TrashIntake:
         self._clock = clock
         self._on_added = on_added
         self._entries = TrashEntries(objects, keys)
-        self._was_off = False
+        self._trash_was_off = False
 
     async def keep(self, metadata: RemoteLogSegmentMetadata) -> Intake:
-        """Returns whether the segment's data is kept. If not, the caller erases what is ours at its keys. Idempotent.
+        """Moves a segment to the trash if its disposal says so, and returns whether its data is kept.
+
+        Data that a restored segment uses is kept too. If the data is not kept, the caller erases
+        Aquifer's objects at the segment's keys. It is idempotent.
 
         Raises:
             UnavailableError: Metadata or the store does not respond.
@@ -61,6 +67,7 @@ class TrashIntake:
         try:
             data = await self._objects.get(keys.manifest)
             if (manifest := decode_manifest(data, keys.manifest)) is None:
+                # The object is the mark of a failed copy, or of data that a restored segment uses.
                 return Intake.UNWANTED if restored_as(data) is None else Intake.KEPT
         except RemoteResourceNotFoundError:
             if disposal.grace_ms and await self._entries.has(keys):
@@ -73,7 +80,8 @@ class TrashIntake:
                 origin = self._keys.of(manifest.data_metadata)
                 await self._objects.delete(await self._entries.held_keys(origin, keys))
             elif disposal.grace_ms and await self._entries.other_holder(keys):
-                # A replica of the bucket can still have the manifest of a segment that was deleted and restored.
+                # A restored segment uses this data. A replica of the bucket can still have the
+                # manifest of a segment that was deleted and restored.
                 await self._objects.delete([keys.manifest])
                 return Intake.KEPT
             is_whole = manifest is not None and manifest.origin is None
@@ -92,18 +100,24 @@ class TrashIntake:
             cluster_digest=cluster_digest(disposal.cluster_id),
             was_restored=manifest is not None and manifest.origin is not None,
         )
-        # The entry comes first, because the sweep deletes data that has neither.
+        # The entry is written before the manifest is deleted, because the sweep deletes data that
+        # has neither an entry nor a manifest.
         await self._objects.put(self._entries.key_of(entry), data)
         self._on_added(entry)
         await self._objects.delete([keys.manifest])
         return Intake.KEPT
 
     async def _disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
+        """Asks metadata for a segment's disposal.
+
+        If metadata is unavailable and its last answer was that the cluster has no trash, the
+        segment is to be erased at once. Such a cluster does not need metadata to delete.
+        """
         try:
             disposal = await self._ask(segment_id)
         except UnavailableError:
-            if self._was_off:  # a cluster without a trash does not need metadata to delete
+            if self._trash_was_off:
                 return Disposal()
             raise
-        self._was_off = not disposal.grace_ms
+        self._trash_was_off = not disposal.grace_ms
         return disposal
