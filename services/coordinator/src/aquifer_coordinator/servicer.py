@@ -27,7 +27,8 @@ _BATCHES: Final = metrics.get_meter("aquifer_coordinator").create_counter(
 _DECISIONS: Final[dict[int, str]] = {Code.NONE: "accepted", Code.EARLY: "deferred"}
 _MAX_WAIT_MS: Final = 10_000
 _MAX_PRODUCER_EPOCH: Final = 2**15 - 1
-# A new stream brings the caller's current token. An unused one must end before it counts as stalled.
+# Streams end after this time, because only a new stream brings the caller's current token, and an
+# unused stream must end before it counts as stalled.
 _STREAM_S: Final = 20.0
 ENDLESS_METHODS: Final = ("/aquifer.coordinator.v1.BatchCoordinatorService/PollLogs",)
 """The streams that a stopping server ends at once."""
@@ -51,27 +52,30 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
     async def WriteMarkers(
         self, request: pb.WriteMarkersRequest, context: object
     ) -> pb.WriteMarkersResponse:
+        """Ends the request's transaction, and concurrently those that are batched in `further`."""
         BATCHED_WRITES.check(len(request.further))
         response, *further = await gather_all(map(self._end, (request, *request.further)))
         response.further.extend(further)
         return response
 
     async def _end(self, request: pb.WriteMarkersRequest) -> pb.WriteMarkersResponse:
+        """Validates one transaction's request, and appends its markers to the logs of the shard."""
         if request.producer_id < 0 or not 0 <= request.producer_epoch <= _MAX_PRODUCER_EPOCH:
             raise InvalidRequestError("a marker needs a valid producer id and epoch")
-        end = EndRequest(*(getattr(request, name) for name in EndRequest._fields))
+        end_request = EndRequest(*(getattr(request, name) for name in EndRequest._fields))
         COORDINATOR_REQUEST.check(len(request.other_logs))
         other_keys = keys_from_pb([log.key for log in request.other_logs])
         other_logs = [
             (key, log.end_offset) for key, log in zip(other_keys, request.other_logs, strict=True)
         ]
         shard = await self._shard_for(request.shard, request.keys)
-        results = await shard.end_transaction(keys_from_pb(request.keys), end, other_logs)
+        results = await shard.end_transaction(keys_from_pb(request.keys), end_request, other_logs)
         return pb.WriteMarkersResponse(results=encode_results(results))
 
     async def FollowLogs(
         self, request: pb.FollowLogsRequest, context: object
     ) -> pb.FollowLogsResponse:
+        """Records a broker's positions, and returns the updates that it lacks, waiting for one if asked."""
         positions = decode_positions(request.positions)
         shard = await self._shard_for(request.shard, positions)
         updates = await shard.follow_encoded(
@@ -86,6 +90,7 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
     async def PollLogs(
         self, requests: AsyncIterator[pb.PollLogsRequest], context: object
     ) -> AsyncIterator[pb.PollLogsResponse]:
+        """Answers each `FollowLogs` request that arrives on a stream, and ends the stream after `_STREAM_S`."""
         loop = asyncio.get_running_loop()
         ends_s = loop.time() + _STREAM_S
         if (poll := await anext(requests, None)) is None:

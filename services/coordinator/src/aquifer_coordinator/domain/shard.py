@@ -1,4 +1,8 @@
-"""Serves the requests of a shard while this process owns it."""
+"""Serves the requests of a shard while this process owns it.
+
+A *log* is one partition of the shard, and its *producers* are its producer state. Both are loaded
+from the database on demand, and idle logs are unloaded again.
+"""
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -35,8 +39,8 @@ from aquifer_coordinator.domain.verification import GetTransaction, Verification
 
 _CHECKPOINT_BYTES: Final = 16 << 20
 _IDLE_LOG_S: Final = 120.0
-# How long a commit waits for the producers that it is the first to need: if it has batches for
-# other logs too, and if not.
+# How long a commit waits for producers that it is the first to need. The shared wait applies if
+# the commit also has batches that could go ahead, and the sole wait if it has none.
 _SHARED_WAIT_S: Final = 0.1
 _SOLE_WAIT_S: Final = 1.0
 _SWEEP_BYTES: Final = 64 << 20
@@ -84,7 +88,11 @@ class Shard:
         write_soon: Callable[[], None],
         checkpoint_soon: Callable[[], None],
     ) -> None:
-        """Takes a complete tail and the cluster's WAL epoch. Call `take_over` next."""
+        """Builds the shard from a complete journal tail and the cluster's WAL epoch.
+
+        Call `take_over` next. `write_soon` and `checkpoint_soon` wake the loops that write rounds
+        and checkpoints.
+        """
         self.batches = 0
         self.lease: Final = Lease(info.shard, info.term)
         self.sequencer: Final = Sequencer(
@@ -109,19 +117,22 @@ class Shard:
             load_producers=partial(self.loader.load_producers, is_urgent=False),
         )
         if _is_new(info):
+            # A new shard acknowledges nothing until the mirror has its floor (rule J8).
             self.sequencer.restate_floor()
             self.journal.await_next_mirror()
         self._ports = ports
         self._checkpoint_soon = checkpoint_soon
         self._verifications = Verifications()
-        self._waiting = 0
+        self._waiting_weight = 0
         self._expiration_ms = options.producer_id_expiration_ms
-        self._used: set[LogKey] = set()
-        self._held: dict[object, Collection[LogKey]] = {}
-        self._swept_s = ports.clock.monotonic_s()
+        self._recently_used: set[LogKey] = set()
+        self._held_by_requests: dict[object, Collection[LogKey]] = {}
+        self._last_unload_s = ports.clock.monotonic_s()
 
     async def take_over(self, tail: JournalTail) -> None:
-        """Replays the rounds since the checkpoint. Large producer snapshots are loaded afterwards, in the background.
+        """Loads the logs that changed since the checkpoint, and replays the tail's rounds on them.
+
+        Large producer snapshots are loaded afterwards, in the background.
 
         Raises:
             CorruptDataError: The rounds do not continue the checkpoint.
@@ -151,17 +162,21 @@ class Shard:
         )
 
     def advance(self, wal_epoch: int, floor: int) -> None:
-        """Follows the cluster's WAL epoch and floor, and frees idle sessions and logs. Call it periodically."""
-        is_new = wal_epoch > self.sequencer.wal_epoch
+        """Adopts the cluster's WAL epoch and floor, and frees idle sessions and logs. Call it periodically.
+
+        A new epoch triggers a checkpoint. Every `_IDLE_LOG_S`, the logs that nothing has used since
+        the previous time are unloaded.
+        """
+        is_new_epoch = wal_epoch > self.sequencer.wal_epoch
         self.sequencer.advance(wal_epoch, floor)
         self._write_soon()
-        if is_new:
+        if is_new_epoch:
             self._checkpoint_soon()
         self.feed.end_sessions()
         now_s = self._ports.clock.monotonic_s()
-        if now_s - self._swept_s >= _IDLE_LOG_S:
-            used, self._used, self._swept_s = self._used, set(), now_s
-            used.update(*self._held.values())
+        if now_s - self._last_unload_s >= _IDLE_LOG_S:
+            used, self._recently_used, self._last_unload_s = self._recently_used, set(), now_s
+            used.update(*self._held_by_requests.values())
             self.sequencer.unload(
                 lambda key: (
                     not (
@@ -173,19 +188,23 @@ class Shard:
             )
 
     async def expire_quiet_producers(self) -> None:
-        """Removes the expired producers of logs that get no batches, whether loaded or not. Call it periodically."""
+        """Removes the expired producers of logs that get no batches, loading those logs if necessary.
+
+        Call it periodically. One call stops after about `_SWEEP_BYTES` of producer snapshots. The
+        next checkpoint stores the result.
+        """
         keys = await self._ports.store.quiet_logs(self.lease.shard, self._expiration_ms)
-        room = _SWEEP_BYTES
+        budget_bytes = _SWEEP_BYTES
         with self._holding(keys):
             await self._load(keys)
             for log in self._loaded(keys):
                 await self.loader.load_producers([log], is_urgent=False)
                 if not log.has_producers:
                     continue
-                room -= log.stored_bytes
+                budget_bytes -= log.stored_bytes
                 await in_steps(self.sequencer.expire_producers([log]))
                 self.sequencer.replace_producers([log])
-                if room <= 0:
+                if budget_bytes <= 0:
                     break
         self._write_soon()
 
@@ -202,7 +221,8 @@ class Shard:
     async def commit(self, commits: Sequence[Commit], ids: Mapping[int, str]) -> list[Result]:
         """Assigns offsets to batches, and returns their results once those are durable.
 
-        `ids` maps producer ids to transactional ids.
+        `ids` maps producer ids to transactional ids. A batch that begins a transaction in its log
+        is first verified against the transaction log.
 
         Raises:
             InvalidRequestError: A placeholder is malformed. No batch was ordered.
@@ -215,13 +235,13 @@ class Shard:
             await self._learn_epoch(commits)
             await self._load(keys)
             await self._await_producers(keys, batches)
-            begun = {
+            new_transactions = {
                 (key, batch.producer_id)
                 for key, batch in zip(keys, batches, strict=True)
                 if batch.is_transactional and not sequencer.is_open(key, batch)
             }
-            with self._verifications.track(begun) as verification:
-                if begun:
+            with self._verifications.track(new_transactions) as verification:
+                if new_transactions:
                     await verification.read(ids, self._ports.get_transaction)
                 self._check_capacity()
                 unreadable = self.feed.incomplete | self.loader.damaged
@@ -237,7 +257,9 @@ class Shard:
     ) -> list[Result]:
         """Appends a transaction's marker to each log, and returns the results once those are durable.
 
-        `other_logs` has the mirrored end of each of the transaction's logs in other shards.
+        `other_logs` has the transaction's logs in other shards, each with an end offset that its
+        mirror has reached. They get *notices* in this shard's journal, from which a rebuild can
+        write their markers.
         """
         with self._admit(len(keys) + len(other_logs)), self._holding(keys):
             await self._load(keys)
@@ -260,7 +282,7 @@ class Shard:
         opens: bool,
         max_wait_s: float,
     ) -> list[Update]:
-        """As `follow_encoded`, with the updates decoded."""
+        """Records a broker's positions, and returns the updates that its session lacks, decoded."""
         return decode_updates(
             await self.follow_encoded(
                 session, positions, forgotten, opens=opens, max_wait_s=max_wait_s
@@ -276,8 +298,10 @@ class Shard:
         opens: bool,
         max_wait_s: float,
     ) -> bytes:
-        """Records a broker's positions and the log bounds that it proposes, and returns the updates
-        that its session lacks.
+        """Records a broker's positions and proposed log bounds, and returns the updates that it lacks.
+
+        The broker's `session` is created if `opens` is set, and stops following the `forgotten`
+        logs. If there is no update, the call waits up to `max_wait_s` for one.
         """
         with self._holding(keys := [position[0] for position in positions]):
             await self._load(keys)
@@ -292,7 +316,12 @@ class Shard:
     async def sync(
         self, keys: Sequence[LogKey], *, mirrored: bool, paced: bool = False
     ) -> list[int]:
-        """Returns end offsets that are no lower than any acknowledged one; -1 for an unknown log."""
+        """Returns each log's end offset, which is no lower than any acknowledged one, or -1 if unknown.
+
+        The database confirms this process's lease first. With `mirrored`, the call also waits until
+        the mirror has everything below those offsets. `paced` lets it wait briefly to share that
+        upload with other calls.
+        """
         with self._admit(len(keys)), self._holding(keys):
             await self._load(keys)
             logs = list(map(self.sequencer.logs.get, keys))
@@ -303,14 +332,15 @@ class Shard:
         return ends
 
     async def _learn_epoch(self, commits: Sequence[Commit]) -> None:
-        """Refreshes the WAL epoch if a batch is of a later one, because a broker may hear of a new epoch first."""
+        """Refreshes the WAL epoch if a batch is of a later one, because a broker may hear of it first."""
+        # Encoded coordinates begin with the WAL epoch, so the largest have the newest epoch.
         newest = max([encoded_coordinates(commit.placeholder) for commit in commits], default=None)
         if newest is not None and wal_epoch_of(newest) > self.sequencer.wal_epoch:
             shards = await self._ports.store.describe()
             self.advance(shards.wal_epoch, shards.wal_floor)
 
     async def _load(self, keys: Collection[LogKey]) -> None:
-        self._used.update(keys)
+        self._recently_used.update(keys)
         await self.loader.load(keys)
 
     def _loaded(self, keys: Iterable[LogKey]) -> list[CoordinatedLog]:
@@ -319,10 +349,10 @@ class Shard:
     async def _await_producers(
         self, keys: Sequence[LogKey], batches: Sequence[RecordBatch]
     ) -> None:
-        """Loads the producers that batches need, but waits only briefly: a broker has one commit
-        under way for all its partitions.
+        """Starts to load the producers that these batches need, and waits for them only briefly.
 
-        A batch whose producers are still missing gets EARLY, and its broker sends it again.
+        A broker has one commit under way for all its partitions, so a long wait would delay them
+        all. A batch whose producers are still missing gets EARLY, and its broker sends it again.
         """
         logs, loader = self.sequencer.logs, self.loader
         lacking = [
@@ -332,38 +362,45 @@ class Shard:
         ]
         if not lacking:
             return
-        # Batches that were deferred before have had their wait.
-        new = [log for log in lacking if not log.patient_until_ms]
+        # `patient_until_ms` is set once a log's batch has got EARLY. Such a log has had its wait.
+        not_yet_awaited = [log for log in lacking if not log.patient_until_ms]
         loader.request_producers(lacking)
         with suppress(TimeoutError, AquiferError):
-            async with asyncio.timeout(_SOLE_WAIT_S if len(new) == len(keys) else _SHARED_WAIT_S):
-                await loader.load_producers(new)
+            async with asyncio.timeout(
+                _SOLE_WAIT_S if len(not_yet_awaited) == len(keys) else _SHARED_WAIT_S
+            ):
+                await loader.load_producers(not_yet_awaited)
 
     @contextmanager
     def _holding(self, keys: Collection[LogKey]) -> Iterator[None]:
         """Keeps logs in memory, however long a request waits."""
-        self._held[request := object()] = keys
+        self._held_by_requests[request := object()] = keys
         try:
             yield
         finally:
-            del self._held[request]
+            del self._held_by_requests[request]
 
     @contextmanager
     def _admit(self, count: int) -> Iterator[None]:
+        """Counts a request with `count` items as waiting during the block, or refuses it under overload."""
         weight = _REQUEST_WEIGHT + count
-        if self._waiting + weight > COORDINATOR_WAITING.most:
-            raise _overload(COORDINATOR_WAITING.refusal(self._waiting + weight))
-        self._waiting += weight
+        if self._waiting_weight + weight > COORDINATOR_WAITING.most:
+            raise _overload(COORDINATOR_WAITING.refusal(self._waiting_weight + weight))
+        self._waiting_weight += weight
         try:
             yield
         finally:
-            self._waiting -= weight
+            self._waiting_weight -= weight
 
     def _check_open(self) -> None:
         if self.journal.is_closed:
             raise NotLeaderError(f"this coordinator no longer owns shard {self.lease.shard}")
 
     def _check_capacity(self) -> None:
+        """Raises unless the shard is open, and its unsaved rounds and results are within their limits.
+
+        It also asks for a checkpoint once enough rounds are unsaved.
+        """
         self._check_open()
         unsaved_bytes = self.journal.unsaved_bytes
         if unsaved_bytes > _CHECKPOINT_BYTES and not self.journal.is_checkpointing:
@@ -381,35 +418,42 @@ class Shard:
 
 
 async def check_takeover(info: ShardInfo, tail: JournalTail, ports: ShardPorts) -> None:
-    """Completes the tail of a shard whose lease this process has just received.
+    """Checks the database against the mirror, and completes the tail of a shard that was just leased.
 
     Raises:
-        UnavailableError: The mirror has rounds that the database lacks, so the database is now marked as outdated.
+        UnavailableError: The mirror has rounds that the database lacks, so the database is now
+            marked as outdated.
         NotLeaderError: The lease has ended.
         CorruptDataError: The rounds do not lead to the head.
     """
     last_sequences: dict[int, int] = {}
-    for name in await ports.mirror.objects():
-        last_sequences[name.shard] = max(last_sequences.get(name.shard, 0), name.last_sequence)
-    mirrored = last_sequences.pop(info.shard, 0)
-    # No coordinator takes over a shard that the database has lost.
+    for mirror_object in await ports.mirror.objects():
+        last_sequences[mirror_object.shard] = max(
+            last_sequences.get(mirror_object.shard, 0), mirror_object.last_sequence
+        )
+    mirrored_sequence = last_sequences.pop(info.shard, 0)
+    # The other shards are checked too, because a shard that the database has lost entirely would
+    # never be taken over, and so never be checked.
     for shard, sequence in last_sequences.items():
         await ports.store.require_round(shard, sequence)
-    if mirrored > info.head.sequence:
-        await ports.store.require_round(info.shard, mirrored)
+    if mirrored_sequence > info.head.sequence:
+        await ports.store.require_round(info.shard, mirrored_sequence)
         # The database does have that round, so a later owner wrote it.
         raise NotLeaderError(f"another coordinator has written to shard {info.shard}")
     try:
         await tail.complete(info)
     except CorruptDataError:
-        # A later owner's rounds cause the same error. This raises `NotLeaderError` in that case.
+        # A later owner's rounds cause the same error. In that case, this check of the lease and
+        # the head raises `NotLeaderError` instead.
         await ports.store.append(Lease(info.shard, info.term), info.head, None)
         raise
 
 
 def _is_new(info: ShardInfo) -> bool:
-    """Whether this is a further shard whose floor the mirror may lack, so that a rebuild would not
-    know of it (rule J8).
+    """Whether this is a shard other than the first that has no checkpoint of its own yet.
+
+    The mirror may then lack the shard's floor, so that a rebuild would not know of the shard (rule
+    J8 in docs/internals/coordinator.md).
     """
     start = start_of(generation_of(info.checkpoint_sequence))
     return info.shard != FIRST_SHARD and info.checkpoint_sequence == start.sequence

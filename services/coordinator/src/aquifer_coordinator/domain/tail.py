@@ -1,6 +1,8 @@
-"""Reads the part of a shard's journal that a new owner must replay.
+"""Reads the *tail* of a shard's journal: the rounds that a new owner must replay.
 
-A standby keeps it current, so that a takeover reads little.
+A standby keeps the tail current, so that a takeover reads little. A *head* identifies a round by
+its sequence number and hash, and each round names the head before it. `ShardInfo` is what the
+database says about the shard, including its last head and its checkpoint.
 """
 
 import asyncio
@@ -16,9 +18,12 @@ from aquifer_coordinator.domain.results import RememberedResults
 
 
 class JournalTail:
-    """The recent rounds and results of a journal. It holds no log state, which the owner's checkpoints would outdate.
+    """The recent rounds and results of a journal.
+
+    It holds no log state, because the owner's checkpoints would make that outdated.
 
     Attributes:
+        head: The last round that was read.
         results: The batch results of all rounds up to `head`.
         rounds: The rounds that no checkpoint covers.
         wal_epoch: The WAL epoch of the last round.
@@ -34,12 +39,16 @@ class JournalTail:
         self._reading = asyncio.Lock()
 
     async def catch_up(self, info: ShardInfo) -> None:
-        """Reads at least up to the head in `info`, from the start if the journal was replaced.
+        """Reads rounds at least up to the head in `info`, and drops those that its checkpoint covers.
+
+        If the stored rounds do not continue this tail, as when the journal was replaced, it is read
+        again from the start.
 
         Raises:
             CorruptDataError: The rounds end before that head.
         """
         async with self._reading:
+            # Within one term, an earlier read may have found rounds that are newer than `info`.
             is_ahead = self.head.sequence > info.head.sequence and info.term == self._term
             if self.head != info.head and not is_ahead and not await self._continue(info):
                 await self._start_over(info)
@@ -54,6 +63,7 @@ class JournalTail:
                 raise _incomplete(info)
 
     async def _continue(self, info: ShardInfo) -> bool:
+        """Reads the rounds after `head`, and returns whether they continue it up to the head in `info`."""
         if not 0 < self.head.sequence < info.head.sequence:
             return False
         async with aclosing(self._store.rounds(info.shard, self.head.sequence)) as rounds:
@@ -64,6 +74,11 @@ class JournalTail:
         return self.head.sequence >= info.head.sequence
 
     async def _start_over(self, info: ShardInfo) -> None:
+        """Forgets everything, and reads all rounds that the database still keeps.
+
+        Rounds that the checkpoint covers may be gone. If the last round is missing and the
+        checkpoint does not cover it, this raises `CorruptDataError`.
+        """
         self.head, self.wal_epoch, self.results = Head(), 0, RememberedResults()
         self.rounds.clear()
         self._follow_checkpoint(info)

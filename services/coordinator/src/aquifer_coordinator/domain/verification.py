@@ -15,14 +15,22 @@ GetTransaction = Callable[[str], Awaitable[Transaction | None]]
 
 
 class Verification:
-    """The transactions that one request begins, as the transaction log shows them."""
+    """The transactions that one request begins, as the transaction log shows them.
+
+    `begun` has the pairs of log and producer id for which the request opens a transaction. A pair
+    stays in `_unmarked` until a marker for it is appended, which makes the state that was read
+    outdated.
+    """
 
     def __init__(self, begun: Collection[tuple[LogKey, int]]) -> None:
         self._unmarked = set(begun)
         self._states: dict[int, tuple[Transaction, set[LogKey]]] = {}
 
     async def read(self, ids: Mapping[int, str], get: GetTransaction) -> None:
-        """Reads the producers' transactions from the transaction log. `ids` maps producer ids to transactional ids."""
+        """Reads the producers' transactions, each with its partitions, from the transaction log.
+
+        `ids` maps producer ids to transactional ids.
+        """
         producers = list({producer for _, producer in self._unmarked if producer in ids})
         reads = (get(ids[producer]) for producer in producers)
         states = await asyncio.gather(*reads, return_exceptions=True)
@@ -30,26 +38,29 @@ class Verification:
             if isinstance(state, Transaction):
                 keys = {log_key(each.topic_id, each.partition) for each in state.partitions}
                 self._states[producer] = state, keys
-            # A client chooses its id. One that cannot exist must not fail the batches of others.
+            # A client chooses its transactional id. An invalid one must not fail the batches of
+            # other clients, so only other errors are raised.
             elif state is not None and not isinstance(state, InvalidRequestError):
                 raise state
 
     def note_marker(self, key: LogKey, producer_id: int) -> None:
-        """Makes the producer's batch wait for another check, because the marker may end the
-        transaction that was read.
-        """
+        """Notes a marker, which may end the transaction that was read, so the batch needs another check."""
         self._unmarked.discard((key, producer_id))
 
     def verify(self, key: LogKey, batch: RecordBatch) -> int:
-        """Implements `TransactionCheck`."""
+        """Returns NONE if the batch may begin its transaction in the log, and otherwise an error code.
+
+        The code is EARLY, which asks for a resend, if the producer was not verified for this log or
+        a marker has intervened. This method is a `TransactionCheck`.
+        """
         if (key, batch.producer_id) not in self._unmarked:
             return Code.EARLY
-        state, keys = self._states.get(batch.producer_id, (None, ()))
+        state, partition_keys = self._states.get(batch.producer_id, (None, ()))
         if state is None or state.producer.producer_id != batch.producer_id:
             return Code.INVALID_PRODUCER_ID_MAPPING
         if state.producer.epoch != batch.producer_epoch:
             return Code.INVALID_PRODUCER_EPOCH
-        is_ongoing = state.phase is TransactionPhase.ONGOING and key in keys
+        is_ongoing = state.phase is TransactionPhase.ONGOING and key in partition_keys
         return Code.NONE if is_ongoing else Code.TRANSACTION_ABORTABLE
 
 

@@ -1,4 +1,11 @@
-"""Surveys the whole cluster for the audit, but reads and compares only the topics that have changed."""
+"""Surveys the whole cluster for the audit, but reads and compares only the topics that have changed.
+
+A *survey* compares three sources for each partition:
+
+- `known`: the log's bounds as the audit last recorded them;
+- `led`: the offsets that the partition's leader reports;
+- `stored`: the offsets that the metadata service has in segments and in the journal.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -34,15 +41,20 @@ from aquifer_manager.domain.audit import Survey
 _SWEEP_INTERVAL_S: Final = 3600.0
 _TOPICS_PER_REQUEST: Final = 1_000
 _WATCH_DEADLINE_S: Final = 60.0
+_PARTITIONS_PER_STEP: Final = 2_000
 
 
 class _Copy:
-    """What earlier surveys have read. Each step leaves it consistent, so a survey may fail at any point.
+    """A cache of what earlier surveys have read.
+
+    Each step leaves it consistent, so a survey may fail at any point.
 
     Attributes:
-        stale_known: Ids of the topics whose known bounds must be read again.
-        stale_stored: The same for their stored offsets.
-        due: Ids of the topics that must be compared again.
+        cursor: The place in the database's list of changed topics.
+        version: The version of the cached cluster metadata. 0 asks for a snapshot.
+        stale_known: The ids of the topics whose known bounds must be read again.
+        stale_stored: The ids of the topics whose stored offsets must be read again.
+        due: The ids of the topics that must be compared again.
     """
 
     def __init__(self) -> None:
@@ -59,11 +71,11 @@ class _Copy:
         self.due: set[str] = set()
 
     def apply(self, change: WatchClusterMetadataResponse) -> None:
-        """Applies a message of the cluster watch."""
+        """Applies a snapshot or delta of the cluster metadata, and marks the changed topics as due."""
         if not change.WhichOneof("change"):
             return
         content = change.snapshot if change.HasField("snapshot") else change.delta
-        before = self.topics
+        previous_topics = self.topics
         if change.HasField("snapshot"):
             self.topics, self.brokers = {}, {}
         for topic_id in change.delta.deleted_topic_ids:
@@ -71,41 +83,41 @@ class _Copy:
         for broker_id in change.delta.removed_broker_ids:
             self.brokers.pop(broker_id, None)
         for topic in map(self._completed, content.topics):
-            if before.get(topic.topic_id) != topic:
+            if previous_topics.get(topic.topic_id) != topic:
                 self.due.add(topic.topic_id)
-            # A part of a message would keep all of it in memory.
+            # The topic is copied, because a reference to it would keep the whole message in memory.
             self.topics[topic.topic_id] = Topic.FromString(topic.SerializeToString())
         for broker in content.brokers:
             self.brokers[broker.broker_id] = Broker.FromString(broker.SerializeToString())
         self.defaults = list(map(default_from_pb, content.defaults))
         self.version = change.version
-        for gone in (self.known.keys() | self.stored.keys()) - self.topics.keys():
-            self.known.pop(gone, None)
-            self.stored.pop(gone, None)
+        for deleted_id in (self.known.keys() | self.stored.keys()) - self.topics.keys():
+            self.known.pop(deleted_id, None)
+            self.stored.pop(deleted_id, None)
 
     def _completed(self, sent: Topic) -> Topic:
-        """Returns the whole topic, if a delta has only the partitions that changed."""
+        """Returns the whole topic. A partial one, with only the changed partitions, is merged with the cache."""
         if not sent.is_partial:
             return sent
-        if (known := self.topics.get(sent.topic_id)) is None:
+        if (cached := self.topics.get(sent.topic_id)) is None:
             self.version = 0
             raise UnavailableError(
                 "a change names an unknown topic; the next audit reads a snapshot"
             )
-        partitions = {info.partition: info for info in (*known.partitions, *sent.partitions)}
+        partitions = {info.partition: info for info in (*cached.partitions, *sent.partitions)}
         return Topic(
-            topic_id=known.topic_id,
-            name=known.name,
+            topic_id=cached.topic_id,
+            name=cached.name,
             partitions=partitions.values(),
-            configs=known.configs,
-            gaps=known.gaps,
+            configs=cached.configs,
+            gaps=cached.gaps,
         )
 
 
 class AuditFollower:
-    """Finds what `Surveyor.survey` finds.
+    """Finds the same problems as a full `Surveyor.survey`, but caches what it has read in a `_Copy`.
 
-    It starts afresh every hour, and whenever the database cannot say what has changed.
+    It discards the cache every hour, and whenever the database cannot say what has changed.
     """
 
     def __init__(self, surveyor: Surveyor, metadata: Channel, clock: Clock) -> None:
@@ -113,73 +125,90 @@ class AuditFollower:
         self._metadata = MetadataServiceClient(metadata)
         self._clock = clock
         self._copy = _Copy()
-        self._sweep_due_s = 0.0
+        self._cache_expires_s = 0.0
         self._turn = asyncio.Lock()
 
     async def survey(self) -> Survey:
-        """Surveys all topics. The evidence is only that of the partitions which fail the audit.
+        """Surveys all topics, and returns evidence only for the partitions that fail the audit.
+
+        If the cache is discarded during the survey, it falls back to a full survey, which returns
+        all evidence.
 
         Raises:
             AquiferError: The metadata service is unavailable.
         """
         async with self._turn:
-            if self._clock.monotonic_s() >= self._sweep_due_s:
+            if self._clock.monotonic_s() >= self._cache_expires_s:
                 self._copy = _Copy()
-                self._sweep_due_s = self._clock.monotonic_s() + _SWEEP_INTERVAL_S
+                self._cache_expires_s = self._clock.monotonic_s() + _SWEEP_INTERVAL_S
             return await self._survey_changes() or await self._surveyor.survey("")
 
     async def _survey_changes(self) -> Survey | None:
-        """Reads in the order that `Surveyor.survey` does. Returns None if the database was replaced meanwhile."""
+        """Refreshes the outdated parts of the cache, and compares the topics that have changed.
+
+        The sources are read in the same order as in a full survey: known bounds, cluster metadata,
+        leaders, stored offsets. Returns None if the cache was discarded meanwhile, as when the
+        database was replaced.
+        """
         version = await self._note_changes()
-        copy, surveyor = self._copy, self._surveyor
+        cache, surveyor = self._copy, self._surveyor
         await self._follow_cluster(version)
-        for topic_ids in _pages(copy.topics.keys() - (copy.known.keys() - copy.stale_known)):
+        # Only the topics whose known bounds are missing or stale are read.
+        for topic_ids in _pages(cache.topics.keys() - (cache.known.keys() - cache.stale_known)):
             known = await surveyor.bounds.known("", topic_ids)
-            copy.known |= _by_topic(topic_ids, known)
-            copy.due.update(topic_ids)
-        copy.stale_known.clear()
-        # The bounds must not be newer than the leader epochs that they are compared with.
+            cache.known |= _by_topic(topic_ids, known)
+            cache.due.update(topic_ids)
+        cache.stale_known.clear()
+        # The cluster metadata is refreshed again, because the bounds must not be newer than the
+        # leader epochs that they are compared with.
         await self._follow_cluster(await self._note_changes())
-        if copy is not self._copy:
+        if cache is not self._copy:
             return None
-        led, findings = await surveyor.ask_leaders("", copy.version, copy.brokers.values())
-        async for topic_id in _differences(copy.led, led):
-            copy.due.add(topic_id)
-        copy.led = led
+        led, findings = await surveyor.ask_leaders("", cache.version, cache.brokers.values())
+        async for topic_id in _differences(cache.led, led):
+            cache.due.add(topic_id)
+        cache.led = led
         await self._note_changes()
-        if copy is not self._copy:
+        if cache is not self._copy:
             return None
-        for topic_ids in _pages(copy.topics.keys() - (copy.stored.keys() - copy.stale_stored)):
-            copy.stored |= _by_topic(topic_ids, await surveyor.stored("", topic_ids))
-            copy.due.update(topic_ids)
-        copy.stale_stored.clear()
-        findings[:0] = default_findings(copy.defaults, list(copy.topics.values()))
-        findings[:0] = withheld_findings(copy.brokers.values(), copy.topics.values())
+        for topic_ids in _pages(cache.topics.keys() - (cache.stored.keys() - cache.stale_stored)):
+            cache.stored |= _by_topic(topic_ids, await surveyor.stored("", topic_ids))
+            cache.due.update(topic_ids)
+        cache.stale_stored.clear()
+        findings[:0] = default_findings(cache.defaults, list(cache.topics.values()))
+        findings[:0] = withheld_findings(cache.brokers.values(), cache.topics.values())
         return await self._compare(findings)
 
     async def _compare(self, findings: list[Finding]) -> Survey:
-        """Compares the topics that are due. Those with a failure or a loss stay due."""
-        copy, failing = self._copy, dict[TopicIdPartition, OffsetEvidence]()
-        # Changes in the metadata topic leave no trace in the database.
-        due = copy.topics.keys() if self._surveyor.uses_metadata_topic else copy.due
+        """Compares the topics that are due, and returns the survey with `findings` and any new ones.
+
+        A topic with a failing partition or a recorded loss stays due.
+        """
+        cache, failing = self._copy, dict[TopicIdPartition, OffsetEvidence]()
+        # If segments are recorded in the metadata topic, their changes leave no trace in the
+        # database, so every topic is due.
+        due = cache.topics.keys() if self._surveyor.uses_metadata_topic else cache.due
         still_due = set()
-        for topic_ids in _pages(due & copy.known.keys()):
+        for topic_ids in _pages(due & cache.known.keys()):
             cluster = ClusterSnapshot(
-                brokers=copy.brokers.values(), topics=[copy.topics[key] for key in topic_ids]
+                brokers=cache.brokers.values(), topics=[cache.topics[key] for key in topic_ids]
             )
-            known, stored = _of_topics(topic_ids, copy.known), _of_topics(topic_ids, copy.stored)
-            survey = await self._surveyor.compare("", cluster, known, copy.led, stored)
-            failed = await asyncio.to_thread(_failing, survey.evidence)
-            failing |= failed
+            known, stored = _of_topics(topic_ids, cache.known), _of_topics(topic_ids, cache.stored)
+            survey = await self._surveyor.compare("", cluster, known, cache.led, stored)
+            failing_in_page = await asyncio.to_thread(_failing, survey.evidence)
+            failing |= failing_in_page
             findings += survey.findings
-            still_due |= {str(where.topic_id) for where in failed}
+            still_due |= {str(partition.topic_id) for partition in failing_in_page}
             still_due |= {key[0] for key, (_, bounds) in known.items() if bounds.losses}
-        copy.due = still_due
-        partitions = sum(len(topic.partitions) for topic in copy.topics.values())
-        return Survey(failing, findings, partitions)
+        cache.due = still_due
+        partition_count = sum(len(topic.partitions) for topic in cache.topics.values())
+        return Survey(failing, findings, partition_count)
 
     async def _note_changes(self) -> int:
-        """Notes the topics that have changed in the database, and returns the version of the cluster metadata."""
+        """Marks the topics that have changed in the database as stale, and returns the cluster version.
+
+        If the database cannot list all changes, the cache is replaced by an empty one.
+        """
         changes = await self._metadata.list_changed_topics(cursor=self._copy.cursor)
         if not changes.is_complete:
             self._copy = _Copy()
@@ -189,6 +218,7 @@ class AuditFollower:
         return changes.cluster_version
 
     async def _follow_cluster(self, version: int) -> None:
+        """Applies changes of the cluster metadata to the cache until it has reached `version`."""
         if self._copy.version >= version:
             return
         changes = self._metadata.cluster_changes(self._copy.version, deadline_s=_WATCH_DEADLINE_S)
@@ -225,7 +255,7 @@ async def _differences(
     for count, key in enumerate(before.keys() | after.keys(), 1):
         if before.get(key) != after.get(key):
             yield key[0]
-        if not count % 2_000:
+        if not count % _PARTITIONS_PER_STEP:
             await asyncio.sleep(0)
 
 

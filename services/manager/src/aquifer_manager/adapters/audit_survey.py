@@ -1,4 +1,13 @@
-"""Gathers the audit's evidence from the leaders and the metadata service."""
+"""Gathers the audit's evidence from the leaders and the metadata service.
+
+A *survey* compares three sources for each partition, by topic id and partition number:
+
+- `known`: the log's bounds as the audit last recorded them;
+- `led`: the offsets that the partition's leader reports;
+- `stored`: the offsets that the metadata service has in segments and in the journal.
+
+A parameter `name` selects one topic, or all topics if it is empty.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -28,6 +37,7 @@ from aquifer_manager.domain.audit import Survey
 
 _BROKER_DEADLINE_S: Final = 8.0
 _LISTING_DEADLINE_S: Final = 60.0
+_PARTITIONS_PER_STEP: Final = 500
 
 _Key = tuple[str, int]
 
@@ -42,9 +52,13 @@ class Surveyor:
         connect_broker: Callable[[str], Channel],
         storage: Channel | None = None,
     ) -> None:
-        """`metadata` lists the segments if they are in the metadata topic.
+        """Creates a surveyor.
 
-        `storage` tells whether this is a rehearsal.
+        Args:
+            channel: The channel to the metadata service.
+            metadata: Lists the segments if they are recorded in the metadata topic.
+            connect_broker: Opens a channel to a broker's address.
+            storage: The storage service, which tells whether this cluster is a recovery rehearsal.
         """
         self.bounds: Final = BoundsAudit(channel, storage)
         self._service = MetadataServiceClient(channel)
@@ -63,10 +77,12 @@ class Surveyor:
         topics = [topic for topic in cluster.snapshot.topics if name in ("", topic.name)]
         defaults = list(map(default_from_pb, cluster.snapshot.defaults))
         findings = [] if name else list(default_findings(defaults, topics))
-        led, of_leaders = await self.ask_leaders(name, cluster.version, cluster.snapshot.brokers)
+        led, leader_findings = await self.ask_leaders(
+            name, cluster.version, cluster.snapshot.brokers
+        )
         stored = await self.stored(name) if topics else {}
         compared = await self.compare(name, cluster.snapshot, known, led, stored)
-        return Survey(compared.evidence, [*findings, *of_leaders, *compared.findings])
+        return Survey(compared.evidence, [*findings, *leader_findings, *compared.findings])
 
     async def ask_leaders(
         self, name: str, cluster_version: int, brokers: Iterable[Broker]
@@ -75,14 +91,16 @@ class Surveyor:
         led: dict[_Key, LedOffsets] = {}
         request = ListLedOffsetsRequest(topic=name, cluster_version=cluster_version)
         # A broker of a read replica has no logs, and refuses the call.
-        asked = [
+        brokers_with_logs = [
             broker
             for broker in brokers
             if broker.alive
             and broker.broker_log_address
             and READ_REPLICA_FEATURE not in broker.features
         ]
-        answers = await asyncio.gather(*(self._ask(broker, request, led) for broker in asked))
+        answers = await asyncio.gather(
+            *(self._ask(broker, request, led) for broker in brokers_with_logs)
+        )
         return led, [finding for findings in answers for finding in findings]
 
     async def compare(
@@ -93,7 +111,11 @@ class Surveyor:
         led: Mapping[_Key, LedOffsets],
         stored: Mapping[_Key, StoredOffsets],
     ) -> Survey:
-        """Combines the sources into evidence for the snapshot's topics, and records the bounds that have changed."""
+        """Combines the sources into evidence for each partition, and records the bounds that have changed.
+
+        A partition is audited if it is coordinated, or if it is tiered and its leader has reported.
+        Any other gets empty evidence.
+        """
         topics = [topic for topic in cluster.topics if name in ("", topic.name)]
         gaps, evidence = gaps_by_partition(cluster), {}
         for topic in topics:
@@ -102,24 +124,35 @@ class Surveyor:
                 is_true(topic.configs, REMOTE_STORAGE_ENABLE),
             )
             for number in range(len(topic.partitions)):
-                key, where = (
+                key, partition = (
                     (topic.topic_id, number),
                     TopicIdPartition(topic_id, topic.name, number),
                 )
-                held = stored.get(key, StoredOffsets())
-                # Only a leader knows what its replicas hold. A partition without one is a finding by itself.
-                if held.HasField("released_offset") or (is_tiered and key in led):
-                    found = evidence_from_pb(held, led.get(key), gaps.get(key, ()))
-                    evidence[where] = await self._with_topic_metadata(where, found)
+                stored_offsets = stored.get(key, StoredOffsets())
+                # Only a leader knows what a tiered partition's replicas hold. A partition without
+                # a leader is a finding by itself.
+                is_coordinated = stored_offsets.HasField("released_offset")
+                if is_coordinated or (is_tiered and key in led):
+                    partition_evidence = evidence_from_pb(
+                        stored_offsets, led.get(key), gaps.get(key, ())
+                    )
+                    evidence[partition] = await self._with_topic_metadata(
+                        partition, partition_evidence
+                    )
                 else:
-                    evidence[where] = OffsetEvidence(tiered=range(0))
-                if not number % 500:
+                    evidence[partition] = OffsetEvidence(tiered=range(0))
+                if not number % _PARTITIONS_PER_STEP:
                     await asyncio.sleep(0)
         return Survey(evidence, await self.bounds.check(name, known, cluster, led, stored))
 
     async def _ask(
         self, broker: Broker, request: ListLedOffsetsRequest, led: dict[_Key, LedOffsets]
     ) -> list[Finding]:
+        """Adds the offsets of the partitions that one broker leads to `led`, and returns its findings.
+
+        If the call fails, it returns one finding that says that the broker's partitions are not
+        checked.
+        """
         name, findings = f"broker {broker.broker_id}", list[Finding]()
         try:
             async with self._connect_broker(broker.broker_log_address) as channel:
@@ -152,15 +185,19 @@ class Surveyor:
         }
 
     async def _with_topic_metadata(
-        self, where: TopicIdPartition, evidence: OffsetEvidence
+        self, partition: TopicIdPartition, evidence: OffsetEvidence
     ) -> OffsetEvidence:
+        """Returns the evidence with the segments and log start that the metadata topic records.
+
+        The evidence is unchanged if segments are recorded in the database, or if nothing is tiered.
+        """
         if not (self._metadata.uses_metadata_topic and evidence.tiered):
             return evidence
         segments = [
             (epoch, range(first, last + 1))
-            async for segment in self._metadata.list_remote_log_segments(where)
+            async for segment in self._metadata.list_remote_log_segments(partition)
             if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
             for epoch, (first, last) in segment.epoch_ranges().items()
         ]
-        start = max(evidence.tiered.start, await self._metadata.earliest_log_offset(where) or 0)
+        start = max(evidence.tiered.start, await self._metadata.earliest_log_offset(partition) or 0)
         return replace(evidence, segments=segments, tiered=range(start, evidence.tiered.stop))

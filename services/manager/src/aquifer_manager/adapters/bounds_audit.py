@@ -1,4 +1,9 @@
-"""Compares the leaders' bounds with the last known ones, and records what has changed."""
+"""Compares the log bounds that leaders report with the last known ones, and records what has changed.
+
+A log's *known bounds* are its start and end offsets as the audit last recorded them, with any
+*losses*: offsets that the log has lost since. `led` has the leaders' reports, and `stored` has the
+offsets that the metadata service knows.
+"""
 
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
@@ -22,6 +27,7 @@ from aquifer_rpc.convert.known_bounds import BOUNDS_PER_MESSAGE, bounds_from_pb,
 
 _LISTING_DEADLINE_S: Final = 60.0
 _STORAGE_DEADLINE_S: Final = 2.0
+_PARTITIONS_PER_STEP: Final = 500
 
 Key = tuple[str, int]
 """Topic id and partition number."""
@@ -41,9 +47,10 @@ class BoundsAudit:
         self._is_rehearsal = False
 
     async def known(self, topic: str, topic_ids: Sequence[str] = ()) -> Known:
-        """Reads the last known bounds of one topic, of those in `topic_ids`, or of all.
+        """Reads the last known bounds of one topic, of the topics in `topic_ids`, or of all topics.
 
-        Read them before the cluster metadata and the leaders, so that no end is compared with a later one.
+        Read them before the cluster metadata and the leaders' reports. Otherwise a reported end
+        could be compared with a known end that is newer.
         """
         request = pb.ListKnownBoundsRequest(topic=topic, topic_ids=topic_ids)
         pages = self._metadata.list_known_bounds.within(_LISTING_DEADLINE_S).send(request)
@@ -63,10 +70,13 @@ class BoundsAudit:
     ) -> list[Finding]:
         """Records the bounds that have changed, and returns a finding for each recorded loss.
 
-        If a log start was declared after `known` was read, the record has another version and is left unchanged.
+        `name` selects one topic, or all if it is empty. If a log start was declared after `known`
+        was read, the partition's record has another version and is left unchanged. A recovery
+        rehearsal gets no findings.
         """
-        changed, lossy = list[pb.KnownBounds](), dict[Key, KnownBounds]()
-        # A rebuild retires the metadata topic, and the offsets of its segments are audited.
+        changed, with_losses = list[pb.KnownBounds](), dict[Key, KnownBounds]()
+        # The metadata topic, which has `STATE_CONFIG`, is skipped: a rebuild retires it, and the
+        # offsets of the segments that it records are audited anyway.
         topics = {
             topic.topic_id: topic
             for topic in cluster.topics
@@ -79,28 +89,30 @@ class BoundsAudit:
             if after != before:
                 changed.append(bounds_to_pb(*key, version, after))
             elif before.losses:
-                lossy[key] = before
-            if not count % 500:
+                with_losses[key] = before
+            if not count % _PARTITIONS_PER_STEP:
                 await asyncio.sleep(0)
         for start in range(0, len(changed), BOUNDS_PER_MESSAGE):
             response = await self._metadata.record_known_bounds(
                 bounds=changed[start : start + BOUNDS_PER_MESSAGE]
             )
             for recorded in response.with_losses:
-                lossy[recorded.topic_id, recorded.partition] = bounds_from_pb(recorded)
-        if not lossy or await self._is_rehearsal_now():
+                with_losses[recorded.topic_id, recorded.partition] = bounds_from_pb(recorded)
+        if not with_losses or await self._is_rehearsal_now():
             return []
         return [
             finding
-            for (topic_id, number), bounds in sorted(lossy.items())
+            for (topic_id, number), bounds in sorted(with_losses.items())
             for finding in bounds.findings(
                 TopicIdPartition(KafkaUuid.parse(topic_id), topics[topic_id].name, number)
             )
         ]
 
     async def _is_rehearsal_now(self) -> bool:
-        """Whether this is a recovery rehearsal, which is bound to lack the records that only the
-        running cluster's brokers have.
+        """Whether this cluster is a recovery rehearsal, which a read-only storage service indicates.
+
+        A rehearsal is bound to lack the records that only the running cluster's brokers have. If
+        storage does not answer, its last answer stands.
         """
         if self._storage is not None:
             storage = StorageServiceClient(self._storage, deadline_s=_STORAGE_DEADLINE_S)
@@ -120,23 +132,24 @@ def _partitions(topics: Mapping[str, Topic]) -> Iterator[tuple[Topic, Key]]:
 def _seen(
     topic: Topic, led: LedOffsets | None, stored: pb.StoredOffsets | None
 ) -> SeenBounds | None:
-    """Returns the bounds that the current leader reported, or None if it reported none."""
+    """Returns the bounds that a partition's leader reported, or None if it reported none or is stale."""
     if led is None or not led.HasField("bounds"):
         return None
     bounds, epochs = led.bounds, list(led.bounds.latest_epochs)
     if bounds.leader_epoch < topic.partitions[led.partition].leader_epoch:
         return None
-    highest = None
+    highest_start_offset = None
     if bounds.HasField("highest_log_start_offset"):
-        # The manager has yet to apply a start that it has recorded.
-        recorded = min(stored.log_start_offset, bounds.high_watermark) if stored else 0
-        highest = max(bounds.highest_log_start_offset, recorded)
+        # A log start that the manager has recorded counts even before the replicas have applied it.
+        recorded_start_offset = min(stored.log_start_offset, bounds.high_watermark) if stored else 0
+        highest_start_offset = max(bounds.highest_log_start_offset, recorded_start_offset)
     return SeenBounds(
         start_offset=led.log_start_offset,
-        highest_start_offset=highest,
+        highest_start_offset=highest_start_offset,
         high_watermark=bounds.high_watermark,
         end_offset=bounds.log_end_offset,
         leader_epoch=bounds.leader_epoch,
+        # The list alternates between an epoch and its start offset.
         latest_epochs=list(zip(epochs[::2], epochs[1::2], strict=True)),
         gaps=[gap_from_pb(gap) for gap in topic.gaps if gap.partition == led.partition],
         allows_unclean_election=is_true(topic.configs, UNCLEAN_ELECTION),

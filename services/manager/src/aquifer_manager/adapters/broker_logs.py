@@ -46,7 +46,16 @@ class GrpcBrokerLogs:
         lineages: MutableMapping[TopicIdPartition, Epochs] | None = None,
         incarnation_check: Callable[[], Callable[[str], object]] = lambda: str,
     ) -> None:
-        """`lineages` has the long ones that were last described, and may be shared between brokers."""
+        """Creates the client.
+
+        Args:
+            lineages: A cache of each partition's leader epochs from its last description, so that a
+                broker need not send them again. It has only long lineages, and may be shared
+                between brokers.
+            incarnation_check: Is called before a request, and returns a check for the incarnation
+                in the response. That check raises if the broker has restarted. By default, every
+                incarnation passes.
+        """
         self._lineages = _new_lineages() if lineages is None else lineages
         self._incarnation_check = incarnation_check
         self.channel = channel
@@ -57,13 +66,18 @@ class GrpcBrokerLogs:
         self._unresponsive = _UnresponsiveBroker()
 
     async def describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
-        """See `BrokerLogs`. A broker that just did not respond is not asked again for a moment (PEER_UNAVAILABLE)."""
+        """Returns each queried log's description in order, or None for a log that the broker lacks.
+
+        A broker that has just failed to respond is not asked again for a moment; the call then
+        fails with PEER_UNAVAILABLE.
+        """
         return await in_halves_if_too_large(self._describe_logs, queries)
 
     async def _describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
-        known = [self._lineages.get(query.topic_id_partition, ()) for query in queries]
+        """Describes the logs in one call. Cached leader epochs are not sent again, but added locally."""
+        known_epochs = [self._lineages.get(query.topic_id_partition, ()) for query in queries]
         request = pb.DescribeLogsRequest(
-            logs=map(query_with_known_epochs, queries, known, strict=True)
+            logs=map(query_with_known_epochs, queries, known_epochs, strict=True)
         )
         check_incarnation = self._incarnation_check()
         with self._unresponsive.watched():
@@ -71,7 +85,7 @@ class GrpcBrokerLogs:
         check_incarnation(answer.incarnation)
         if len(answer.logs) != len(queries):
             raise InternalError(f"requested {len(queries)} logs, received {len(answer.logs)}")
-        logs = list(map(description_with_known_epochs, answer.logs, known, strict=True))
+        logs = list(map(description_with_known_epochs, answer.logs, known_epochs, strict=True))
         for log in filter(None, logs):
             if len(log.leader_epochs) > _SHORT_LINEAGE:
                 self._lineages[log.topic_id_partition] = log.leader_epochs
@@ -90,16 +104,19 @@ class GrpcBrokerLogs:
         *,
         on_progress: Callable[[int], None] = lambda _: None,
     ) -> CopyResult:
-        """See `BrokerLogs`. A stalled upload is aborted before its deadline.
+        """Has the broker upload a rolled segment, and returns the result.
+
+        `on_progress` is called with the total bytes sent whenever that grows. An upload that stalls
+        is aborted before its deadline.
 
         Raises:
-            DeadlineExceededError: no progress within the stall timeout, or no result within the
-                copy timeout.
+            DeadlineExceededError: There was no progress within the stall timeout, or no result
+                within the copy timeout.
         """
         request = pb.CopySegmentRequest(
             leader_epoch=leader_epoch, metadata=convert.segment_metadata_to_pb(metadata)
         )
-        sent_bytes = -1
+        sent_bytes = -1  # Even a first report of 0 bytes counts as progress.
         answers = self._broker.copy_segment.within(self._copy_timeout_s).send(request)
         try:
             async with asyncio.timeout(self._copy_stall_timeout_s) as stall, aclosing(answers):
@@ -129,6 +146,7 @@ class GrpcBrokerLogs:
         highest_remote_offset: int | None = None,
         latest_epoch: int | None = None,
     ) -> int:
+        """Tells the leader its new log start or highest remote offset, and returns its log start."""
         answer = await self._broker.update_remote_log_offsets.within(self._call_timeout_s)(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
@@ -157,10 +175,11 @@ class GrpcBrokerLogs:
 
 
 class _UnresponsiveBroker:
-    """Remembers that a broker did not respond.
+    """A circuit breaker that remembers that a broker did not respond.
 
-    Every task starts by describing its log, so the tasks of one frozen broker would otherwise occupy all
-    slots. After a timeout, one call at a time probes for recovery.
+    Every task starts by describing its log, so the tasks of one frozen broker would otherwise
+    occupy all of the manager's task slots. After a failure, one call every `_PROBE_INTERVAL_S` is
+    let through to probe for recovery.
     """
 
     def __init__(self) -> None:
@@ -169,10 +188,10 @@ class _UnresponsiveBroker:
 
     @contextmanager
     def watched(self) -> Iterator[None]:
-        """Monitors the call made inside the block.
+        """Refuses the call in the block if the broker recently failed, and otherwise notes its outcome.
 
         Raises:
-            UnavailableError: the broker was recently unreachable.
+            UnavailableError: The broker was recently unreachable.
         """
         now_s = time.monotonic()
         if self._timed_out:
@@ -182,6 +201,7 @@ class _UnresponsiveBroker:
                     reason=ErrorReason.PEER_UNAVAILABLE,
                     retry_after_ms=round((self._until_s - now_s) * 1000),
                 )
+            # This call is the probe, so the other calls are refused for another interval.
             self._until_s = now_s + _PROBE_INTERVAL_S
         try:
             yield
@@ -214,7 +234,9 @@ class GrpcBrokerConnections:
         self._logs: dict[str, GrpcBrokerLogs] = {}
         self._lineages = _new_lineages()
         self.incarnation_check: Callable[[str], Callable[[str], object]] = lambda _: str
-        """See `Registry.incarnation_check`. By default, every incarnation passes."""
+        """Given a broker's address, returns a check that raises if the incarnation in its response
+        shows a restart, as `Registry.incarnation_check` does. By default, every incarnation passes.
+        """
 
     def connect(self, address: str) -> Channel:
         """A new channel to a broker, which the caller closes."""

@@ -46,6 +46,7 @@ class KafkaFailureTopic(AbstractAsyncContextManager["KafkaFailureTopic"]):
             ) from error
 
     async def _connected(self) -> Any:
+        """Creates the topic if it is missing, and returns a started producer."""
         await self._make_topic()
         producer: Any = AIOKafkaProducer(
             bootstrap_servers=self._bootstrap_servers,
@@ -62,6 +63,7 @@ class KafkaFailureTopic(AbstractAsyncContextManager["KafkaFailureTopic"]):
         return producer
 
     async def _make_topic(self) -> None:
+        """Creates the compacted topic unless it exists. A refusal by the brokers raises no error here."""
         admin: Any = AIOKafkaAdminClient(
             bootstrap_servers=self._bootstrap_servers,
             client_id=_CLIENT_ID,
@@ -72,7 +74,8 @@ class KafkaFailureTopic(AbstractAsyncContextManager["KafkaFailureTopic"]):
             await admin.start()
             if self._topic in await admin.list_topics():
                 return
-            # Three replicas, like Kafka's internal topics; in a smaller cluster two, or else the brokers' default (-1).
+            # It asks for three replicas, like Kafka's internal topics. If that is refused, as in a
+            # smaller cluster, it tries two, and then the brokers' default (-1).
             for replicas in (3, 2, -1):
                 topic: Any = NewTopic(
                     name=self._topic,

@@ -76,6 +76,7 @@ class DiskIndexCache:
         return len(self._sizes)
 
     async def index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
+        """Returns a segment's index from the cache, or fetches it if it is absent or unreadable."""
         name = f"{metadata.start_offset:020d}_{metadata.segment_id.id}{_SUFFIXES[index_type]}"
         if name in self._sizes:
             self._sizes.move_to_end(name)
@@ -92,6 +93,10 @@ class DiskIndexCache:
     async def _load(
         self, name: str, metadata: RemoteLogSegmentMetadata, index_type: IndexType
     ) -> bytes:
+        """Fetches an index from storage, verifies it, caches it and returns it.
+
+        A transaction index that does not exist counts as empty.
+        """
         try:
             data = await self._storage.fetch_index(metadata, index_type)
         except RemoteResourceNotFoundError as error:
@@ -118,6 +123,7 @@ class DiskIndexCache:
             load.exception()
 
     async def _evict(self) -> None:
+        """Deletes the least recently used files until the cache is within its limits."""
         names = []
         while self.total_bytes > self._max_bytes or (
             self._max_entries is not None and len(self._sizes) > self._max_entries
@@ -141,25 +147,27 @@ class DiskIndexCache:
         return [(name, size_bytes) for _, name, size_bytes in sorted(files)]
 
     def _read(self, name: str) -> bytes | None:
-        """A file's index; None if it is missing, corrupt or unreadable."""
+        """Returns the index in a cached file, or None if the file is missing, corrupt or unreadable."""
         path = self._directory / name
         try:
             content = path.read_bytes()
-            with suppress(OSError):  # only the next process uses the timestamp
+            # The next process restores the order of use from this timestamp. Nothing else needs it.
+            with suppress(OSError):
                 os.utime(path)
         except FileNotFoundError:
             return None
         except OSError as error:
             logger.warning("cached_index_not_read", name=name, error=str(error))
             return None
-        data, stored = content[:-_CRC_BYTES], content[-_CRC_BYTES:]
-        if len(content) < _CRC_BYTES or crc32c(data).to_bytes(_CRC_BYTES, "big") != stored:
+        data, stored_crc = content[:-_CRC_BYTES], content[-_CRC_BYTES:]
+        if len(content) < _CRC_BYTES or crc32c(data).to_bytes(_CRC_BYTES, "big") != stored_crc:
             logger.warning("cached_index_is_corrupt", name=name)
             self._unlink([name])
             return None
         return data
 
     def _write(self, name: str, data: bytes) -> None:
+        """Writes an index with its checksum to a temporary file, and renames that into place."""
         path = self._directory / name
         partial = path.with_name(f"{name}.tmp")
         try:
@@ -183,7 +191,7 @@ def _verify(data: bytes, index_type: IndexType, start_offset: int) -> None:
     """Refuses an index that Kafka would refuse to open.
 
     Raises:
-        CorruptIndexError: it is corrupt in the store.
+        CorruptIndexError: The index is corrupt in the store, or its type is not cached.
     """
     match index_type:
         case IndexType.OFFSET:

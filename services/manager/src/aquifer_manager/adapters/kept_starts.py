@@ -1,4 +1,4 @@
-"""Asks the metadata service which deleted records the trash still owes, and which a restore is waiting for."""
+"""Asks the metadata service which deleted records the trash must keep, and which a restore is waiting for."""
 
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer_client.services.metadata import MetadataServiceClient
@@ -14,7 +14,7 @@ from aquifer_manager.domain.ports import BrokerConnections
 async def find_kept_start(
     channel: Channel, partition: TopicIdPartition, log_start_offset: int
 ) -> int:
-    """Implements `FindKeptStart`."""
+    """Returns the kept start of a partition with this log start. The trash keeps the records from there."""
     response = await MetadataServiceClient(channel).get_kept_start(
         partition=tip_to_pb(partition), log_start_offset=log_start_offset
     )
@@ -22,7 +22,10 @@ async def find_kept_start(
 
 
 class AwaitedRolls:
-    """Closes the active segments that have deleted records for which a restore is waiting, so that they are tiered."""
+    """Rolls the active segments that hold deleted records for which a restore from the trash is waiting.
+
+    Only a rolled segment can be tiered.
+    """
 
     def __init__(self, channel: Channel, registry: Registry, brokers: BrokerConnections) -> None:
         self._metadata = MetadataServiceClient(channel)
@@ -31,8 +34,13 @@ class AwaitedRolls:
         self._rolled: set[tuple[TopicIdPartition, int, int]] = set()
 
     async def roll(self) -> None:
-        """Rolls each such segment once in a leader epoch."""
-        awaited = {
+        """Asks the leaders to roll the segments that pending restores are waiting for.
+
+        A restore waits while deleted records that the trash keeps, below the log start, are not
+        tiered yet. Once a roll has closed those records in, it is not repeated for the same leader
+        epoch and log start.
+        """
+        leader_addresses = {
             (leader.topic_id_partition, leader.leader_epoch, start.log_start_offset): leader.address
             async for page in self._metadata.list_trash_requests.send(pb.ListTrashRequestsRequest())
             for request in page.requests
@@ -40,12 +48,12 @@ class AwaitedRolls:
             if max(start.tiered_offset, start.kept_start_offset) < start.log_start_offset
             and (leader := self._registry.leader(tip_from_pb(start.partition)))
         }
-        self._rolled &= awaited.keys()
+        self._rolled &= leader_addresses.keys()
 
         async def roll(key: tuple[TopicIdPartition, int, int]) -> None:
-            partition, leader_epoch, offset = key
-            logs = self._brokers.logs_at(awaited[key])
-            if await logs.roll_segment(partition, leader_epoch) >= offset:
+            partition, leader_epoch, log_start_offset = key
+            logs = self._brokers.logs_at(leader_addresses[key])
+            if await logs.roll_segment(partition, leader_epoch) >= log_start_offset:
                 self._rolled.add(key)
 
-        await gather_all(roll(key) for key in awaited if key not in self._rolled)
+        await gather_all(roll(key) for key in leader_addresses if key not in self._rolled)

@@ -1,4 +1,8 @@
-"""Keeps the WAL files of coordinated topics that have arrived after a rebuild from being deleted."""
+"""Keeps *late* WAL files from being deleted.
+
+A late file of coordinated topics has arrived in the bucket after a rebuild that should have read
+it, so its records may be in no log.
+"""
 
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing
@@ -14,7 +18,7 @@ from aquifer_manager.domain.wal_epochs import ListedFiles
 
 
 class LateWalFiles:
-    """Takes the late files out of the listings of `EpochCollector`, and reports them."""
+    """Hides late files from the listings by which `EpochCollector` deletes WAL files, and reports them."""
 
     def __init__(self, metadata: Channel, files_of: Callable[[str], ListedFiles]) -> None:
         self._metadata = MetadataServiceClient(metadata)
@@ -30,23 +34,24 @@ class LateWalFiles:
         return self._findings
 
     async def _without_late(self, store: ListedFiles) -> AsyncGenerator[WalFile]:
+        """Yields the store's files that are not late. At the end, it updates the finding about late ones."""
         rebuilds = await self._metadata.list_read_wal_files()
-        count, example = 0, None
+        late_count, example = 0, None
         async with aclosing(store.stream()) as files:
             async for file in files:
                 if is_late(file.id, rebuilds):
-                    count, example = count + 1, example or file.id
+                    late_count, example = late_count + 1, example or file.id
                 else:
                     yield file
         finding = FindingCode.WAL_FILES_LATE.found(
             "WAL files",
             (
-                f"{count:,} WAL files, such as {example}, have arrived after the rebuild, and are "
+                f"{late_count:,} WAL files, such as {example}, have arrived after the rebuild, and are "
                 "kept because their records may be in no log"
             ),
             "produce those records again, and then run `aquifer metadata confirm --give-up-late-files --apply`",
         )
-        self._findings = [finding] if count else []
+        self._findings = [finding] if late_count else []
 
 
 @dataclass(frozen=True, slots=True)
