@@ -1,4 +1,9 @@
-"""gRPC front end of `TrashStore`."""
+"""gRPC front end of the trash, where deleted topics and records stay for a grace period.
+
+A log's *kept start* is the offset below which its deleted records are erased. A *trash request* is
+an operator's request to *restore* a topic's deleted data, or to *erase* it before the grace period
+ends. A *disposal* tells a storage service what to do with a segment that is being deleted.
+"""
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence, Sized
 from dataclasses import asdict, dataclass
@@ -41,7 +46,7 @@ class Reservations(Protocol):
 
 
 class KeptStartStore(Protocol):
-    """Keeps the second start of tiered logs. Its methods are those of `TrashService`."""
+    """Stores the kept starts of tiered logs. Its methods are those of `TrashService`."""
 
     async def kept_start(self, partition: TopicIdPartition, log_start_offset: int) -> int: ...
     def kept_records(self, name: str) -> AsyncIterator[Sequence[pb.KeptRecords]]: ...
@@ -70,6 +75,7 @@ class TrashServicer(TrashServiceServicer):
     async def DescribeTrash(
         self, request: pb.DescribeTrashRequest, context: object
     ) -> pb.DescribeTrashResponse:
+        """Returns the cluster's grace period, and what it means for a topic with the given configs."""
         topic_id = convert.uuid_from_pb(request.topic_id, "topic_id") if request.topic_id else None
         configs = {key: request.configs[key] for key in KEEPING_CONFIGS if key in request.configs}
         if any("\0" in value for value in configs.values()):
@@ -94,6 +100,7 @@ class TrashServicer(TrashServiceServicer):
     async def GetTopicFates(
         self, request: pb.GetTopicFatesRequest, context: object
     ) -> pb.GetTopicFatesResponse:
+        """Tells a broker which deleted topics are in the trash (`kept`), and which it may erase (`gone`)."""
         fates = await self._store.fates(_ids(request.topic_ids))
         return pb.GetTopicFatesResponse(
             kept=(str(topic_id) for topic_id, is_kept in fates.items() if is_kept),
@@ -124,12 +131,13 @@ class TrashServicer(TrashServiceServicer):
         self, request: pb.RaiseKeptStartsRequest, context: object
     ) -> pb.RaiseKeptStartsResponse:
         _check_count(request.starts, "starts")
-        await self._raise(request.starts)
+        await self._raise_kept_starts(request.starts)
         return pb.RaiseKeptStartsResponse()
 
     async def RecordRestoredSegments(
         self, request: pb.RecordRestoredSegmentsRequest, context: object
     ) -> pb.RecordRestoredSegmentsResponse:
+        """Records a restore's segments as finished, all or none, and says whether it did."""
         _check_count(request.segments, "segments")
         segments = [convert.segment_metadata_from_pb(segment) for segment in request.segments]
         for segment in segments:
@@ -147,24 +155,36 @@ class TrashServicer(TrashServiceServicer):
     async def SubmitTrashRequest(
         self, request: pb.SubmitTrashRequestRequest, context: object
     ) -> pb.SubmitTrashRequestResponse:
+        """Records a request to restore or to erase a topic's deleted data, and returns the record.
+
+        Only the fields that a caller may choose are copied from the request. An erasure raises the
+        kept starts that it names. A restore is recorded with the cluster's id, and with what is
+        kept of each of the topic's partitions at this moment.
+        """
         given = request.request
         check_topic_name(given.topic)
         topic_id = convert.uuid_from_pb(given.topic_id, "topic_id")
         now_ms = self._clock.now_ms()
-        new = pb.TrashRequest(topic=given.topic, topic_id=str(topic_id), requested_ms=now_ms)
+        to_record = pb.TrashRequest(topic=given.topic, topic_id=str(topic_id), requested_ms=now_ms)
         if given.HasField("erasure"):
-            if {convert.tip_from_pb(e.partition).topic_id for e in given.kept_starts} - {topic_id}:
+            if {convert.tip_from_pb(entry.partition).topic_id for entry in given.kept_starts} - {
+                topic_id
+            }:
                 raise InvalidRequestError("an erasure raises only the kept starts of its own topic")
-            new.MergeFrom(pb.TrashRequest(erasure=given.erasure, kept_starts=given.kept_starts))
+            to_record.MergeFrom(
+                pb.TrashRequest(erasure=given.erasure, kept_starts=given.kept_starts)
+            )
         else:
             check_topic_name(given.restore.name)
             for field in ("name", "reasons", "is_partial", "min_partitions"):
-                new.restore.MergeFrom(pb.Restore(**{field: getattr(given.restore, field)}))
-            new.restore.cluster_id = (await self._store.describe("", None, {})).cluster_id
+                to_record.restore.MergeFrom(pb.Restore(**{field: getattr(given.restore, field)}))
+            to_record.restore.cluster_id = (await self._store.describe("", None, {})).cluster_id
             async for page in self._kept_starts.kept_records(given.topic):
-                new.restore.starts.extend(e for e in page if e.partition.topic_id == new.topic_id)
-        recorded = await self._requests.submit(new)
-        await self._raise(recorded.kept_starts)
+                to_record.restore.starts.extend(
+                    entry for entry in page if entry.partition.topic_id == to_record.topic_id
+                )
+        recorded = await self._requests.submit(to_record)
+        await self._raise_kept_starts(recorded.kept_starts)
         return pb.SubmitTrashRequestResponse(request=recorded)
 
     async def ListTrashRequests(
@@ -177,12 +197,14 @@ class TrashServicer(TrashServiceServicer):
     async def UpdateTrashRequest(
         self, request: pb.UpdateTrashRequestRequest, context: object
     ) -> pb.UpdateTrashRequestResponse:
+        """Validates the ids and names in a request, and saves a storage service's progress on it."""
         convert.uuid_from_pb(request.request.topic_id, "topic_id")
         check_topic_name(request.request.topic)
         _name(request.request.restore.name)
         return pb.UpdateTrashRequestResponse(request=await self._requests.update(request.request))
 
-    async def _raise(self, starts: Iterable[pb.KeptStart]) -> None:
+    async def _raise_kept_starts(self, starts: Iterable[pb.KeptStart]) -> None:
+        """Raises partitions' kept starts. If a partition occurs twice, the higher offset counts."""
         rising = sorted(starts, key=lambda each: each.offset)
         offsets = {convert.tip_from_pb(each.partition): each.offset for each in rising}
         await self._kept_starts.raise_to(offsets)

@@ -71,6 +71,7 @@ class WalMetadataServicer(WalMetadataServiceServicer):
     async def ListJournalPins(
         self, request: pb.ListJournalPinsRequest, context: object
     ) -> AsyncIterator[pb.ListJournalPinsResponse]:
+        """Streams the coordinated partitions that keep WAL epochs from being deleted."""
         topic_id = KafkaUuid.parse(request.topic_id) if request.topic_id else None
         for pins in await self._journal.pins(topic_id):
             yield pb.ListJournalPinsResponse(

@@ -9,10 +9,10 @@ _ARENAS: Final = 2
 
 
 def share_heaps() -> None:
-    """Limit glibc to two malloc arenas; a no-op with other C libraries.
+    """Limits glibc to two malloc arenas; a no-op with other C libraries.
 
-    With an arena per thread, buffers passed between threads are retained in many arenas: a 512 MiB
-    copy used 75 MiB more. Call this before starting threads.
+    With an arena per thread, buffers passed between threads are retained in many arenas: copying a
+    512 MiB segment used 75 MiB more. Call this before starting threads.
     """
     if sys.platform != "linux":
         return

@@ -69,6 +69,11 @@ class AzureClient(CloudClient):
     def write(
         self, key: str, data: Buffer, *, instead_of: str | None = None, summed: bytes | None = None
     ) -> None:
+        """Writes a blob with Aquifer's stamp in its metadata, and a checksum that Azure verifies.
+
+        `instead_of` is the ETag to replace, `ABSENT` to create the blob only, or None to replace
+        any. `summed` sends the checksum of other bytes, for a test of that verification.
+        """
         condition: dict[str, Any] = {"overwrite": instead_of != ABSENT}
         if instead_of not in (None, ABSENT):
             condition |= {"etag": instead_of, "match_condition": MatchConditions.IfNotModified}
@@ -101,9 +106,10 @@ class AzureClient(CloudClient):
         self._library.delete_blob(key)
 
     def remove_many(self, keys: Sequence[str]) -> list[str]:
-        """Deletes with one batch.
+        """Deletes blobs with one batch request, and returns the keys that are deleted or were missing.
 
-        It reads the raw response, because the library pairs the parts with requests by position.
+        It reads the raw response, because the library pairs responses with requests by position,
+        and Azure promises no order.
         """
         calls: list[Any] = []
         self._library.delete_blobs(
@@ -133,7 +139,7 @@ class AzureClient(CloudClient):
         """Returns None, because only Azure's management API shows the rules."""
 
     def check(self) -> None:
-        """Creates the container if configured to."""
+        """Raises unless the container can be read, after creating a missing one if configured to."""
         try:
             super().check()
         except errors.MissingBucketError:
@@ -163,6 +169,7 @@ class AzureClient(CloudClient):
             self._identity.close()
 
     def _download(self, key: str, byte_range: str | None) -> Response:
+        """Sends a signed GET for a blob, and returns the response of any status with its body unread."""
         headers = {"x-ms-version": _API_VERSION, "Accept-Encoding": "identity"}
         if byte_range is not None:
             headers["x-ms-range"] = byte_range
@@ -173,6 +180,10 @@ class AzureClient(CloudClient):
         return response
 
     def _connect(self, options: AzureOptions) -> BlobServiceClient:
+        """Creates the library's client of the account, from a connection string or from credentials.
+
+        The library's own retries are turned off, because retries belong to the caller.
+        """
         common: dict[str, Any] = {
             "api_version": _API_VERSION,
             "max_single_put_size": _MAX_SINGLE_PUT_BYTES,
@@ -194,6 +205,7 @@ class AzureClient(CloudClient):
             ) from None
 
     def _credential(self, options: AzureOptions) -> Any:
+        """Returns the account key, else the SAS token, else Azure's default identity."""
         if options.account_key:
             return AzureNamedKeyCredential(options.account, options.account_key.strip())
         if options.sas_token:

@@ -1,4 +1,8 @@
-"""The costly settings of an Azure storage account and its container."""
+"""Finds the costly settings of an Azure storage account and its container.
+
+Each function returns `Surcharges`: a description of each setting that is on, and None for each that
+cannot be read. Settings that are off are left out.
+"""
 
 from typing import Any, Final
 
@@ -15,9 +19,10 @@ _GEO_REDUNDANT: Final = ("GRS", "GZRS")
 def azure_surcharges(
     account: BlobServiceClient, container: ContainerClient, kept_key: str, deleted_key: str
 ) -> Surcharges:
-    """Finds the costly settings.
+    """Returns the costly settings of the account and the container.
 
-    A role for blobs may not read all of them, so the two test blobs are examined as well.
+    A role for blobs may not read all settings, so two test blobs are examined as well: `kept_key`
+    was just written, and `deleted_key` was just deleted.
     """
     found = {
         **_of_account(container),
@@ -31,9 +36,10 @@ def azure_surcharges(
 
 
 def _earlier_versions(container: ContainerClient, key: str) -> dict[Surcharge, str | None]:
-    """Looks among the first blobs, which include those that Aquifer replaces all the time.
+    """Reports versions that remain from a time when versioning was enabled.
 
-    One with a version id outlives its deletion.
+    It looks at the first page of Aquifer's blobs, which includes those that Aquifer replaces all
+    the time. A blob with a version id outlives its deletion.
     """
     try:
         listed = container.list_blobs(key.rpartition(FOLDER)[0], include=["versions"])
@@ -45,10 +51,11 @@ def _earlier_versions(container: ContainerClient, key: str) -> dict[Surcharge, s
 
 
 def _of_account(container: ContainerClient) -> Surcharges:
-    servers = []
+    """Returns the account's costly settings: geo-redundancy and a hierarchical namespace."""
+    server_headers = []
     try:
         account = container.get_account_information(
-            raw_response_hook=lambda call: servers.append(
+            raw_response_hook=lambda call: server_headers.append(
                 call.http_response.headers.get("Server", "")
             )
         )
@@ -57,7 +64,7 @@ def _of_account(container: ContainerClient) -> Surcharges:
     found = {}
     sku = account.get("sku_name") or ""
     # The emulator always calls itself geo-redundant.
-    if sku.endswith(_GEO_REDUNDANT) and not servers[0].startswith("Azurite"):
+    if sku.endswith(_GEO_REDUNDANT) and not server_headers[0].startswith("Azurite"):
         found[Surcharge.REDUNDANCY] = f"the account is geo-redundant ({sku})"
     if account.get("is_hns_enabled"):
         found[Surcharge.FOLDERS] = "the account has a hierarchical namespace"
@@ -65,6 +72,7 @@ def _of_account(container: ContainerClient) -> Surcharges:
 
 
 def _of_container(container: ContainerClient) -> Surcharges:
+    """Reports an immutability policy or a legal hold on the container."""
     try:
         settings = container.get_container_properties()
     except HttpResponseError:
@@ -75,12 +83,14 @@ def _of_container(container: ContainerClient) -> Surcharges:
 
 
 def _soft_delete(account: BlobServiceClient, container: ContainerClient, key: str) -> Surcharges:
+    """Reports soft delete, as shown by the deleted test blob `key`, or else by the account's policy."""
     if any(blob.deleted for blob in container.list_blobs(key, include=["deleted"])):
         return {Surcharge.SOFT_DELETE: "soft delete keeps deleted blobs"}
     try:
         policy = account.get_service_properties()["delete_retention_policy"]
     except HttpResponseError:
-        # With versioning, a deleted blob becomes a version and is not listed above.
+        # The listing alone does not show that soft delete is off: with versioning, a deleted blob
+        # becomes a version, and is not listed as deleted.
         return {Surcharge.SOFT_DELETE: None}
     if policy.enabled:
         return {Surcharge.SOFT_DELETE: f"soft delete keeps blobs for {policy.days} days"}
@@ -88,6 +98,7 @@ def _soft_delete(account: BlobServiceClient, container: ContainerClient, key: st
 
 
 def _of_kept(blob: Any) -> Surcharges:
+    """Returns the costly settings that the properties of a newly written blob reveal."""
     found = {}
     if blob.version_id:
         found[Surcharge.VERSIONING] = "the account has versioning enabled"

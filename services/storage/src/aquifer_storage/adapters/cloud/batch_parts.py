@@ -9,7 +9,10 @@ _NUMBER: Final = re.compile(r"(?:<response-)?([0-9]{1,9})>?")
 
 
 def matching_parts(content_type: str, body: bytes, wanted: re.Pattern[str]) -> set[int]:
-    """Returns the numbers of the requests whose HTTP response matches `wanted`. Neither store promises an order."""
+    """Returns the numbers of the requests in a batch whose HTTP response matches `wanted`.
+
+    A part's number comes from its Content-ID, because neither store promises an order.
+    """
     response = message_from_bytes(f"Content-Type: {content_type}\r\n\r\n".encode() + body)
     return {
         int(number[1])

@@ -46,7 +46,8 @@ class ObjectsPage:
 class CloudClient(ABC):
     """Blocking requests to one bucket, each made once: retries belong to the caller.
 
-    Methods raise the library's errors; `translated` converts them.
+    Methods raise the library's errors; `translated` converts them. An object is *stamped* if its
+    user metadata has `STAMP`, which shows that Aquifer wrote it.
     """
 
     backend: ClassVar[str]
@@ -65,7 +66,8 @@ class CloudClient(ABC):
 
         Args:
             instead_of: the version to replace, or `ABSENT`; None replaces any.
-            summed: send the checksum of these bytes instead.
+            summed: send the checksum of these bytes in place of that of `data`, to test whether the
+                store verifies it.
         """
 
     @abstractmethod
@@ -92,11 +94,11 @@ class CloudClient(ABC):
 
     @abstractmethod
     def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
-        """See `domain.ports.TestedStore`."""
+        """Returns the bucket's costly settings, given a new test object and one that was just deleted."""
 
     @abstractmethod
     def lifecycle_rules(self) -> Sequence[LifecycleRule] | None:
-        """See `domain.ports.TestedStore`."""
+        """Returns the lifecycle rules that affect current objects; None if they cannot be read."""
 
     @abstractmethod
     def translated(self, error: Exception, operation: str, key: str) -> AquiferError:
@@ -113,16 +115,19 @@ class CloudClient(ABC):
         """
 
     def open(self, key: str, position: int, length_bytes: int | None) -> BaseHTTPResponse:
-        """Begin to read a range; the response's connection must be released."""
-        last = "" if length_bytes is None else position + length_bytes - 1
+        """Begins to read a range, and returns the body. The caller must release its connection.
+
+        It raises if the store sends another range or encoding than was requested.
+        """
+        last_byte = "" if length_bytes is None else position + length_bytes - 1
         is_whole = position == 0 and length_bytes is None
-        response = self._download(key, None if is_whole else f"bytes={position}-{last}")
+        response = self._download(key, None if is_whole else f"bytes={position}-{last_byte}")
         if response.status_code not in (200, 206):
             raise _answer(response)
         body: BaseHTTPResponse = response.raw
-        if (other := unasked(body, position, length_bytes)) is not None:
+        if (mismatch := unasked(body, position, length_bytes)) is not None:
             release(body)
-            raise unavailable(f"requested {key} from byte {position}, but received {other}")
+            raise unavailable(f"requested {key} from byte {position}, but received {mismatch}")
         return body
 
     def get(self, key: str, position: int, length_bytes: int | None, timer: ResponseTimer) -> bytes:
@@ -131,7 +136,7 @@ class CloudClient(ABC):
             with timer:
                 body = self.open(key, position, length_bytes)
         except AnswerError as error:
-            if error.status == 416:
+            if error.status == 416:  # Range Not Satisfiable
                 return b""
             raise
         return _read_all(body)
@@ -159,9 +164,10 @@ class CloudClient(ABC):
         self.time_ms()
 
     def time_ms(self) -> int | None:
-        """The store's time, from the Date header of a response plus half a second, since the header is rounded down.
+        """Returns the store's time from the Date header of a response; None without that header.
 
-        Reading a missing object needs no permission on the bucket itself, and costs less than a listing.
+        Half a second is added, because the header is rounded down. The request reads a missing
+        object, which needs no permission on the bucket itself, and costs less than a listing.
         """
         with self._download(self._probe_key, None) as response:
             if response.status_code != 200:

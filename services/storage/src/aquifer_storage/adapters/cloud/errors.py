@@ -1,4 +1,4 @@
-"""Translates the responses of both stores, and network errors."""
+"""Translates network errors, and the error responses of Google Cloud Storage and Azure."""
 
 import re
 from dataclasses import dataclass
@@ -60,22 +60,26 @@ def translated(error: Exception, what: str) -> AquiferError:
         return _from_answer(error, what)
     if isinstance(error, HTTPError | OSError):
         return unavailable(f"{what}: the object store is unreachable: {error}")
-    return InternalError(_line(f"{what}: {error!r}"))
+    return InternalError(_redacted_line(f"{what}: {error!r}"))
 
 
 def unavailable(text: str) -> RemoteStorageUnavailableError:
     """An error that is retried."""
-    return RemoteStorageUnavailableError(_line(text), retry_after_ms=RETRY_AFTER_MS)
+    return RemoteStorageUnavailableError(_redacted_line(text), retry_after_ms=RETRY_AFTER_MS)
 
 
 def refused(text: str) -> RefusedByStoreError:
     """An error that needs an operator."""
-    return RefusedByStoreError(_line(text), retry_after_ms=RETRY_AFTER_MS)
+    return RefusedByStoreError(_redacted_line(text), retry_after_ms=RETRY_AFTER_MS)
 
 
 def _from_answer(answer: AnswerError, what: str) -> AquiferError:
+    """Returns the error for an unexpected response, by Azure's error code or else by its status.
+
+    An `unavailable` error is retried, and a `refused` one needs an operator.
+    """
     status = answer.status
-    text = _line(f"{what}: the object store returned {status} {answer.code} {answer.text}")
+    text = _redacted_line(f"{what}: the object store returned {status} {answer.code} {answer.text}")
     if (kind := _BY_CODE.get(answer.code) or _kind_without_code(answer)) is not None:
         return kind(text)
     if status == 404:
@@ -83,15 +87,22 @@ def _from_answer(answer: AnswerError, what: str) -> AquiferError:
         return MissingBucketError(f"{cause}; {text}", retry_after_ms=RETRY_AFTER_MS)
     if status == 400 and _CHECKSUM.search(f"{answer.code} {answer.text}"):
         return DamagedBodyError(text, retry_after_ms=RETRY_AFTER_MS)
+    # A status below 300 is a success other than the expected one.
     if status in _BUSY_STATUS or status < 300:
         return unavailable(text)
     if status in (401, 403):
         return refused(f"{CREDENTIALS}; {text}")
-    # A redirect; or an archived, leased or immutable blob, or a policy of the organization.
+    # A status below 400 is a redirect. 409 and 412 mean an archived, leased or immutable blob, or a
+    # policy of the organization.
     return refused(text) if status < 400 or status in (409, 412) else InternalError(text)
 
 
 def _kind_without_code(answer: AnswerError) -> type[AquiferError] | None:
+    """Returns the error class that a response's status and text imply, if any.
+
+    Google's responses have no error code. Its 412 with "violates constraint" comes from a policy of
+    the organization, not from the request's condition.
+    """
     if answer.status == 416:
         return PastEndError
     if answer.status == 404 and "No such object" in answer.text:
@@ -101,5 +112,5 @@ def _kind_without_code(answer: AnswerError) -> type[AquiferError] | None:
     return None
 
 
-def _line(text: str) -> str:
+def _redacted_line(text: str) -> str:
     return _SIGNATURE.sub(r"\1=...", " ".join(text.split()))[:_MAX_TEXT]

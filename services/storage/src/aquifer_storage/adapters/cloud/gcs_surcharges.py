@@ -1,4 +1,8 @@
-"""The costly settings and the lifecycle rules of a bucket of Google Cloud Storage."""
+"""Finds the costly settings and the lifecycle rules of a bucket of Google Cloud Storage.
+
+`Surcharges` have a description of each setting that is on, and None for each that cannot be read.
+The parameter `once` holds the library's options for a request without retries.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -20,12 +24,10 @@ _OF_OTHER_OBJECTS: Final = frozenset(
 def gcs_surcharges(
     bucket: Bucket, kept_key: str, deleted_key: str, once: Mapping[str, Any]
 ) -> Surcharges:
-    """Finds the costly settings.
+    """Returns the bucket's costly settings.
 
-    A role for objects may not read the bucket's, so the two test objects are examined as well.
-
-    Args:
-        once: the library's options for a single attempt.
+    A role for objects may not read the bucket's settings, so two test objects are examined as well:
+    `kept_key` was just written, and `deleted_key` was just deleted.
     """
     kept = bucket.blob(kept_key)
     kept.reload(**once)
@@ -35,10 +37,13 @@ def gcs_surcharges(
         **_of_deleted(bucket, deleted_key, once),
     }
     if Surcharge.VERSIONING not in found:
-        # The first objects include those that Aquifer replaces all the time.
+        # Versioning may have been on earlier. The first objects of the listing include those that
+        # Aquifer replaces all the time, so they would have old versions.
         prefix = kept_key.rpartition(FOLDER)[0]
-        first = bucket.client.list_blobs(bucket, 1000, prefix=prefix, versions=True, **once)
-        if any(version.time_deleted for version in first):
+        first_versions = bucket.client.list_blobs(
+            bucket, 1000, prefix=prefix, versions=True, **once
+        )
+        if any(version.time_deleted for version in first_versions):
             found[Surcharge.VERSIONING] = (
                 "the bucket has versions from the time when versioning was enabled"
             )
@@ -46,9 +51,10 @@ def gcs_surcharges(
 
 
 def gcs_lifecycle_rules(bucket: Bucket, once: Mapping[str, Any]) -> list[LifecycleRule] | None:
-    """Finds the rules that delete current objects; None if the role may not read them.
+    """Returns the rules that delete current objects; None if the role may not read the rules.
 
-    Every storage class is readable at once.
+    Rules that change the storage class are harmless, because every class is readable at once. Rules
+    that apply only to noncurrent versions, or to objects with a custom time, are left out too.
     """
     settings = Bucket(bucket.client, bucket.name)
     try:
@@ -68,6 +74,11 @@ def gcs_lifecycle_rules(bucket: Bucket, once: Mapping[str, Any]) -> list[Lifecyc
 
 
 def _of_bucket(bucket: Bucket, once: Mapping[str, Any]) -> Surcharges:
+    """Returns the costly settings in the bucket's own configuration.
+
+    If the role may not read it, the settings that the test objects cannot rule out are reported as
+    unknown.
+    """
     try:
         bucket.reload(**once)
     except ClientError:
@@ -98,6 +109,10 @@ def _of_kept(kept: Blob) -> Surcharges:
 
 
 def _of_deleted(bucket: Bucket, key: str, once: Mapping[str, Any]) -> Surcharges:
+    """Returns the costly settings that the remains of the deleted test object `key` reveal.
+
+    It deletes any old version of that object that it finds.
+    """
     found = {}
     for version in list(bucket.client.list_blobs(bucket, prefix=key, versions=True, **once)):
         if version.time_deleted:

@@ -25,13 +25,18 @@ class RenewedToken:
         self._credentials = credentials
         self._renewing = threading.Lock()
         self._scheduling = threading.Lock()
-        self._due_s = float("-inf")
+        self._next_renewal_s = float("-inf")
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="gcs-token")
 
     def before_request(
         self, request: Any, method: str, url: str, headers: MutableMapping[str, str]
     ) -> None:
-        """Adds the token to the headers. `request` makes HTTP requests, with a timeout."""
+        """Adds the access token to a request's headers, and renews the token when necessary.
+
+        Without a valid token, one thread fetches it while the others wait. A *stale* token, which
+        is about to expire, is still used, and is renewed in the background. `request` makes HTTP
+        requests, with a timeout.
+        """
         if self._credentials.token_state is TokenState.INVALID:
             with self._renewing:
                 if self._credentials.token_state is TokenState.INVALID:
@@ -40,8 +45,8 @@ class RenewedToken:
         self._credentials.apply(headers)
         if self._credentials.token_state is TokenState.STALE:
             with self._scheduling:
-                if time.monotonic() >= self._due_s:
-                    self._due_s = float("inf")
+                if time.monotonic() >= self._next_renewal_s:
+                    self._next_renewal_s = float("inf")  # Until `_renew` has ended.
                     self._thread.submit(self._renew, request)
 
     def refresh(self, request: Any) -> None:
@@ -59,4 +64,4 @@ class RenewedToken:
         except Exception as error:  # the token still works
             logger.warning("credentials_not_refreshed", source="gcs", error=str(error))
         finally:
-            self._due_s = time.monotonic() + _RETRY_S
+            self._next_renewal_s = time.monotonic() + _RETRY_S

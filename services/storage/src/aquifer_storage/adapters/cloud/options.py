@@ -1,4 +1,4 @@
-"""Connection options of the two stores; `settings` describes each field."""
+"""Connection options of Google Cloud Storage and Azure; `settings` describes each field."""
 
 import base64
 import re
@@ -34,7 +34,11 @@ class CloudOptions:
         return (self.endpoint or "").startswith("http://")
 
     def _check_endpoint(self, prefix: str, *, may_have_path: bool) -> None:
-        # The value is not quoted: a URL from the cloud's console may hold a signature.
+        """Checks the endpoint's form, and that a CA file comes with TLS.
+
+        `prefix` begins the names of the environment variables in the error messages.
+        """
+        # The error does not quote the URL, because one from the cloud's console may hold a signature.
         if self.endpoint and not _is_endpoint(self.endpoint, may_have_path=may_have_path):
             form = "https://HOST[:PORT][/ACCOUNT]" if may_have_path else "https://HOST[:PORT]"
             raise InvalidConfigurationError(
@@ -116,6 +120,10 @@ class AzureOptions(CloudOptions):
 
 
 def _is_endpoint(text: str, *, may_have_path: bool) -> bool:
+    """Returns whether a text is an HTTP(S) URL with a host, and without a user, query or fragment.
+
+    With `may_have_path`, it may have one path segment, such as an account's name.
+    """
     try:
         url = urlsplit(text)
         has_address = bool(url.hostname) and url.port != 0

@@ -1,4 +1,4 @@
-"""Gives both libraries the connections of the S3 store: same timeouts, same trust."""
+"""HTTP sessions for Google's and Azure's libraries, with the S3 store's timeouts and trusted CAs."""
 
 from functools import cache
 from typing import Any
@@ -27,7 +27,7 @@ class _Pools(HTTPAdapter):
 
 
 class _TokenPools(HTTPAdapter):
-    """The usual adapter of `requests`, with the suite's TLS contexts in place of urllib3's."""
+    """The usual adapter of `requests`, with Aquifer's TLS contexts in place of urllib3's."""
 
     def __init__(self, retries: int) -> None:
         super().__init__(max_retries=retries)
@@ -36,6 +36,10 @@ class _TokenPools(HTTPAdapter):
     def build_connection_pool_key_attributes(
         self, request: Any, verify: Any, cert: Any = None
     ) -> Any:
+        """Adds Aquifer's TLS context to the pool's arguments, unless certificates are not verified.
+
+        As in `requests`, `verify` is a boolean or the path of the trusted CAs.
+        """
         host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
         if not verify:
             return host, pool

@@ -24,10 +24,11 @@ PAGE_OBJECTS: Final = 1000
 
 
 def cloud_client(options: GcsOptions | AzureOptions) -> CloudClient:
-    """Make the client of a store. Google's looks for its credentials now, which may block.
+    """Creates the client of a store. Google's client looks for its credentials at once, which may block.
 
     Raises:
-        InvalidConfigurationError: the store's extra is not installed, or the credentials are unusable.
+        InvalidConfigurationError: The package extra with the store's library is not installed, or
+            the credentials are unusable.
     """
     try:
         if isinstance(options, GcsOptions):
@@ -74,6 +75,7 @@ class CloudObjectStore(HttpObjectStore[CloudClient]):
             return Written.NOT
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
+        """Replaces an object if its content is still `found`; otherwise returns `Written.NOT`."""
         try:
             current, version = await self.request(
                 "get_object", key, lambda client: client.get_with_version(key)
@@ -147,11 +149,13 @@ class CloudObjectStore(HttpObjectStore[CloudClient]):
         )
 
     async def _run[T](self, operation: str, key: str, call: Callable[[CloudClient], T]) -> T:
+        """Runs a call of the client in a worker thread, and translates its error."""
+
         def attempt() -> T:
             try:
                 return call(self._client)
             except Exception as error:
-                # Without its cause, which may quote a signed URL.
+                # The original error is not chained, because it may quote a signed URL.
                 raise self._client.translated(error, operation, key) from None
 
         return await self._threads.run(attempt)

@@ -1,8 +1,8 @@
-"""Multipart uploads on stores that have no such resource.
+"""Emulates S3's multipart uploads on Google Cloud Storage and Azure.
 
-An upload is a folder `_aquifer/parts/<SHA-256 of the key>/<id>/`. It is open while its marker
-exists, so any process can find it and abort it. Google's parts are objects in that folder. Azure's
-are uncommitted blocks, which the service itself drops after a week.
+An upload is a folder `_aquifer/parts/<SHA-256 of the key>/<id>/`. It is open while a *marker*
+object in that folder exists, so any process can find the upload and abort it. Google's parts are
+objects in that folder. Azure's are uncommitted blocks, which Azure itself drops after a week.
 """
 
 import hashlib
@@ -47,6 +47,7 @@ class CloudUpload:
         self._part_keys: dict[int, str] = {}
 
     async def put_part(self, number: int, data: Buffer) -> None:
+        """Writes part `number`. If the upload has been aborted, it removes the part again and raises."""
         part_key = f"{self._folder}{number:05}"
         await self._store.request(
             "upload_part",
@@ -61,12 +62,16 @@ class CloudUpload:
         self._part_keys[number] = part_key
 
     async def complete(self) -> bool:
+        """Joins the parts into the object, and returns False if the object already existed.
+
+        It then aborts the upload, which deletes the marker and the parts.
+        """
         if not await self._is_open():
             raise self._gone()
         is_made = await self._join()
         try:
             await self.abort()
-        except AquiferError as error:  # the sweep of uploads finishes it
+        except AquiferError as error:  # The sweep of uploads deletes what is left.
             logger.warning("upload_parts_left", key=self._key, error=error.message)
         return is_made
 
@@ -76,6 +81,10 @@ class CloudUpload:
         await gather_all(self._store.delete([key]) for key in keys)
 
     async def _join(self) -> bool:
+        """Joins the parts in order, and returns whether this call has created the object.
+
+        Missing parts mean that the upload was aborted, unless the object exists by now.
+        """
         part_keys = [self._part_keys[number] for number in sorted(self._part_keys)]
         try:
             await self._store.request(
