@@ -37,8 +37,8 @@ class AwaitedRolls:
         """Asks the leaders to roll the segments that pending restores are waiting for.
 
         A restore waits while deleted records that the trash keeps, below the log start, are not
-        tiered yet. Once a roll has closed those records in, it is not repeated for the same leader
-        epoch and log start.
+        tiered yet. Once the active segment begins at or after the log start, the roll is not
+        repeated for the same leader epoch and log start.
         """
         leader_addresses = {
             (leader.topic_id_partition, leader.leader_epoch, start.log_start_offset): leader.address
