@@ -1,13 +1,13 @@
 """Runs a command that cannot outlive the supervisor: `launch.py PARENT UID GID KEEP -- COMMAND...`.
 
-A bare interpreter (`-S -E -s`) executes this file, so it may import only the standard library. A hook
-between fork and exec would be simpler, but is not safe in a process with threads.
-This program is single-threaded.
+A bare interpreter (`-S -E -s`) executes this file, so it may import only the standard library. A
+hook between fork and exec would be simpler, but is not safe in a process with threads. This program
+is single-threaded.
 
 PARENT is the supervisor's process id. UID and GID are -1 to keep the current user. With KEEP = 1
 the command keeps, as an unprivileged user, root's right to traverse folders (capabilities(7),
-CAP_DAC_OVERRIDE), because the data folder or the interpreter's environment may be under one that
-only root may enter.
+CAP_DAC_OVERRIDE), because the data folder or the interpreter's environment may be under a folder
+that only root may enter.
 """
 
 import ctypes

@@ -1,4 +1,9 @@
-"""The full stack on loopback: PostgreSQL, S3, the services, and broker nodes or Apache Kafka."""
+"""The *stack* of a standalone cluster on loopback: PostgreSQL, S3, the services, and broker nodes or Apache Kafka.
+
+A *part* is a kind of process or listener, such as "storage" or "broker-log". A `number` counts the
+processes of a part from 0, whereas a `broker_id` is the N of the process `broker-N` and counts from
+1. A *spec* describes a process to the supervisor.
+"""
 
 import asyncio
 import secrets
@@ -135,7 +140,7 @@ class StackSettings:
 
 
 class Stack:
-    """Owns every process of the suite; an async context manager that returns when all are ready.
+    """Owns every process of the stack; an async context manager whose entry returns when all are ready.
 
     `supervisor` names them postgres, s3 or emulator, metadata, storage, manager, coordinator,
     coordinator-2 ..., broker-1 ... and console.
@@ -190,8 +195,10 @@ class Stack:
         return bool(self._ports[name])
 
     def address(self, name: str, number: int = 0) -> str:
-        """`host:port` of a part: storage, metadata, manager, console, s3, emulator, postgres, or
-        with its number from 0 coordinator, broker, broker-internal or broker-log.
+        """Returns the `host:port` of a part.
+
+        The single parts are storage, metadata, manager, console, s3, emulator and postgres. For
+        coordinator, broker, broker-internal and broker-log, `number` selects the process.
         """
         return f"{LOOPBACK}:{self._ports[name][number].number}"
 
@@ -301,9 +308,9 @@ class Stack:
         self._write_client_files()
 
     async def replace_brokers(self, *broker_ids: int, kill: bool = False) -> None:
-        """Stops these brokers, with SIGKILL if `kill`, and deletes each `log_dir`.
+        """Replaces these brokers with empty ones at the same addresses.
 
-        Then empty ones start at their addresses.
+        Each is stopped, with SIGKILL if `kill`, and started again after its `log_dir` is deleted.
         """
         children = {broker_id: self._broker(broker_id) for broker_id in broker_ids}
         await asyncio.gather(
@@ -312,9 +319,10 @@ class Stack:
         await asyncio.gather(*(child.start() for child in children.values()))
 
     async def active_coordinator(self, shard: int = 0) -> str | None:
-        """The name of the coordinator that has a shard's lease, which a killed one keeps until it expires.
+        """Returns the process name of the coordinator that has a shard's lease, or None if none has it.
 
-        None also before the shard exists. The first coordinated topic creates shard 0.
+        A killed coordinator keeps its lease until that expires. The result is also None before the
+        shard exists; the first coordinated topic creates shard 0.
         """
         settings = self.credentials.grpc_client(Role.VIEWER) if self.credentials else None
         async with connect(self.address("metadata"), settings=settings) as channel:
@@ -333,8 +341,10 @@ class Stack:
         return {str(info.object_name): info.size or 0 for info in listing}
 
     def wal_keys(self, *, coordinated: bool | None = None) -> list[str]:
-        """The keys under the bucket's WAL prefix: all, or only those of coordinated or of
-        leader-based topics. Blocks.
+        """Returns the keys of the WAL files in the bucket. Blocks.
+
+        With `coordinated` True or False, it returns only those of coordinated or of leader-based
+        topics.
         """
         keys, namespace_end = self.object_sizes("wal/"), f"{wal_namespace('')}/"
         return [key for key in keys if coordinated in (None, namespace_end in key)]
@@ -413,6 +423,7 @@ class Stack:
         return kind(self._root, bucket=BUCKET, port=self._ports["emulator"][0]) if kind else None
 
     def _specs(self) -> list[ProcessSpec]:
+        """Returns the specs of all processes that start with the stack."""
         specs = [
             *(server.spec() for server in (self._postgres, self._s3) if server),
             self.service_spec("metadata", ("postgres",), self._metadata_environment()),
@@ -446,20 +457,27 @@ class Stack:
         *,
         port: LoopbackPort | None = None,
     ) -> ProcessSpec:
-        """A process of a service, with this stack's credentials and telemetry, at its own port or another."""
+        """Returns the spec of a service's process, with this stack's credentials and telemetry.
+
+        Args:
+            depends_on: The parts that must be ready first. Those that the stack does not run are
+                ignored.
+            environment: Further variables, which override the stack's.
+            port: The port to listen on, instead of the stack's port for this process.
+        """
         prefix, port = f"AQUIFER_{name.upper()}_", port or self._ports[name][number]
         address = f"{LOOPBACK}:{port.number}"
-        own = {f"{prefix}GRPC__LISTEN": address}
+        stack_variables = {f"{prefix}GRPC__LISTEN": address}
         tls = None
         if self.credentials:
-            own |= self.credentials.service_environment(name)
+            stack_variables |= self.credentials.service_environment(name)
             tls = self.credentials.grpc_client(None).tls
         if self.settings.otlp_endpoint:
-            own[f"{prefix}TELEMETRY__OTLP_ENDPOINT"] = self.settings.otlp_endpoint
+            stack_variables[f"{prefix}TELEMETRY__OTLP_ENDPOINT"] = self.settings.otlp_endpoint
         return ProcessSpec(
             name=_name(name, number),
             argv=(sys.executable, "-m", f"aquifer_{name}"),
-            env={**own, **environment},
+            env={**stack_variables, **environment},
             cwd=self._root,
             readiness=lambda: grpc_serving(address, tls=tls),
             depends_on=tuple(filter(self.runs, depends_on)),
@@ -468,23 +486,24 @@ class Stack:
         )
 
     def console_spec(self, port: LoopbackPort) -> ProcessSpec:
-        """Describes the console's process.
+        """Returns the spec of the console's process.
 
-        It sets every variable that names a cluster, because the shell's may name another.
+        The spec sets every variable that names a cluster, even if only to an empty value, because
+        the variables inherited from the shell may name another cluster.
         """
-        no_manager = f"{LOOPBACK}:{stable_port('manager', self.settings.port_offset)}"
+        default_manager = f"{LOOPBACK}:{stable_port('manager', self.settings.port_offset)}"
         values = dict.fromkeys(_CREDENTIAL_VARIABLES, "") | {
             "METADATA": self.address("metadata"),
             "STORAGE": self._storage_addresses(),
-            "MANAGER": self.address("manager") if self.runs("manager") else no_manager,
+            "MANAGER": self.address("manager") if self.runs("manager") else default_manager,
             "COLLECTOR": self.settings.otlp_endpoint if self.settings.console_shows_traces else "",
         }
         environment = {f"AQUIFER_ADMIN_{name}": value or "" for name, value in values.items()}
         if self.settings.otlp_endpoint:
-            # The console's own traces would be in the way among those that it shows.
-            signal = "METRICS_" if self.settings.console_shows_traces else ""
-            environment[f"OTEL_EXPORTER_OTLP_{signal}ENDPOINT"] = self.settings.otlp_endpoint
-            environment[f"OTEL_EXPORTER_OTLP_{signal}PROTOCOL"] = "grpc"
+            # A console that shows traces exports only metrics, because its own traces would clutter the list.
+            otlp_signal = "METRICS_" if self.settings.console_shows_traces else ""
+            environment[f"OTEL_EXPORTER_OTLP_{otlp_signal}ENDPOINT"] = self.settings.otlp_endpoint
+            environment[f"OTEL_EXPORTER_OTLP_{otlp_signal}PROTOCOL"] = "grpc"
         if self.credentials:
             environment |= self.credentials.cli_environment(Role.VIEWER)
         address = f"{LOOPBACK}:{port.number}"
@@ -528,17 +547,22 @@ class Stack:
         }
 
     def _manager_environment(self) -> dict[str, str]:
-        topic = {"AQUIFER_MANAGER_METADATA__CLASS_NAME": TOPIC_MANAGER}
-        # Without broker nodes it deletes nothing, and so has no failure to report.
-        failures = (self.bootstrap or self.address("broker")) if self.runs("broker") else None
+        topic_variables = {"AQUIFER_MANAGER_METADATA__CLASS_NAME": TOPIC_MANAGER}
+        # The manager reports failed deletions through these brokers. Without broker nodes it
+        # deletes nothing, and so has no failure to report.
+        failure_bootstrap = (
+            (self.bootstrap or self.address("broker")) if self.runs("broker") else None
+        )
         return {
             "AQUIFER_MANAGER_STORAGE__ENDPOINTS": self._storage_addresses(),
             "AQUIFER_MANAGER_METADATA__ENDPOINTS": self.address("metadata"),
             "AQUIFER_MANAGER_DATA_DIR": str(self._root / "manager"),
             **(
-                {"AQUIFER_MANAGER_DELETION_FAILURE_BOOTSTRAP_SERVERS": failures} if failures else {}
+                {"AQUIFER_MANAGER_DELETION_FAILURE_BOOTSTRAP_SERVERS": failure_bootstrap}
+                if failure_bootstrap
+                else {}
             ),
-            **(topic if self.settings.metadata_topic else {}),
+            **(topic_variables if self.settings.metadata_topic else {}),
             **self.settings.manager,
         }
 
@@ -559,6 +583,7 @@ class Stack:
         return self.address("coordinator", number)
 
     def _broker_spec(self, number: int) -> ProcessSpec:
+        """Writes a broker's properties file, and returns the spec of its process."""
         broker_id = number + 1
         properties = self._root / f"broker-{broker_id}.properties"
         values = {**self._broker_properties(number), **self._added_properties.get(broker_id, {})}
@@ -585,6 +610,7 @@ class Stack:
         return self.settings.backends.store is not Store.EXISTING
 
     def _broker_properties(self, number: int) -> dict[str, str]:
+        """Returns a broker's properties: the stack's defaults, overridden by those in `settings.broker`."""
         broker_id = number + 1
         listener = f"PLAINTEXT://{self.address('broker', number)}"
         properties = {
@@ -604,7 +630,7 @@ class Stack:
             "aquifer.broker.log.service.listener": self.address("broker-log", number),
         }
         if self._is_stateless(broker_id):
-            del properties["node.id"]
+            del properties["node.id"]  # The metadata service assigns a stateless broker's id.
         if self.settings.otlp_endpoint:
             properties["aquifer.telemetry.endpoint"] = self.settings.otlp_endpoint
         if self.credentials:
@@ -612,7 +638,9 @@ class Stack:
                 self.address("broker", number), self.address("broker-internal", number)
             )
         if self.settings.metadata_topic:
+            # Without this property, a broker keeps segment metadata in the metadata topic.
             del properties["remote.log.metadata.manager.class.name"]
+        # If requests cost nothing, upload each batch at once, unless the user has limited the rate.
         given = {*self.settings.broker, *self._added_properties.get(broker_id, {})}
         if self._has_free_requests and _MAX_PUTS not in given:
             properties |= FREE_REQUESTS
@@ -625,6 +653,7 @@ def stable_port(name: str, port_offset: int) -> int:
 
 
 def _ports(settings: StackSettings) -> dict[str, list[LoopbackPort]]:
+    """Reserves the ports of each part. A part that the stack does not run gets an empty list."""
     counts = {
         "storage": 1,
         "metadata": 1,
@@ -644,7 +673,10 @@ def _ports(settings: StackSettings) -> dict[str, list[LoopbackPort]]:
 def held_ports(
     settings: StackSettings, name: str, count: int, *, after: int = 0
 ) -> list[LoopbackPort]:
-    """Ports for processes of a part: its stable ones, or free ones."""
+    """Reserves `count` ports for the processes of a part: its stable ports, or else free ones.
+
+    `after` is the number of the part's stable ports to skip, because earlier processes have them.
+    """
     if settings.stable_ports:
         return fixed_ports(stable_port(name, settings.port_offset) + after, count)
     return hold_ports(count)

@@ -120,6 +120,7 @@ class Supervisor:
         return {other for other, needs in self._dependencies.items() if name in needs}
 
     def _lock(self) -> None:
+        """Takes the data folder's lock file and writes this process's id into it, or raises if it is held."""
         if self._lock_handle is not None:
             raise RuntimeError("this supervisor is already started")
         self.data_dir.mkdir(parents=True, exist_ok=True)
@@ -147,6 +148,7 @@ def supervisor_pid(data_dir: Path) -> int | None:
         handle = os.open(data_dir / _LOCK_FILE, os.O_RDONLY)
     except FileNotFoundError:
         return None
+    # A running supervisor holds the lock, and has written its pid into the file.
     try:
         fcntl.flock(handle, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -157,6 +159,7 @@ def supervisor_pid(data_dir: Path) -> int | None:
 
 
 def _dependencies(children: Mapping[str, ChildProcess]) -> dict[str, set[str]]:
+    """Returns the processes that each process depends on, or raises an error for an unknown name or a cycle."""
     graph = {name: set(child.spec.depends_on) for name, child in children.items()}
     if unknown := set().union(*graph.values()) - graph.keys():
         raise InvalidConfigurationError(f"unknown processes: {', '.join(sorted(unknown))}")

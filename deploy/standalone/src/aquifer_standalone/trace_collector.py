@@ -35,6 +35,7 @@ class _Counters(metrics_rpc.MetricsServiceServicer):
     async def Export(  # noqa: N802 - the RPC's name
         self, request: metrics_pb.ExportMetricsServiceRequest, context: object
     ) -> metrics_pb.ExportMetricsServiceResponse:
+        """Stores the latest value of each sum, and drops the least recently updated series beyond the limit."""
         for resource in request.resource_metrics:
             instance = str(
                 attributes_of(resource.resource.attributes).get("service.instance.id", "")
@@ -57,8 +58,8 @@ class _Counters(metrics_rpc.MetricsServiceServicer):
 class TraceCollector(rpc.TraceServiceServicer):
     """Receives spans and metrics over OTLP/gRPC and keeps the last traces and counters in memory.
 
-    An async context manager; `endpoint` is known inside it. The same port serves `aquifer_admin.traces`,
-    and with `token_files` only to callers that have one of them.
+    An async context manager; `endpoint` is known inside it. The same port answers the queries of
+    `aquifer_admin.traces`. With `token_files`, a query needs the token in one of those files.
     """
 
     def __init__(self, port: int = 0, token_files: Sequence[Path] = ()) -> None:

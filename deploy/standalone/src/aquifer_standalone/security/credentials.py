@@ -1,4 +1,8 @@
-"""The generated files of a secure stack. Its processes share one folder, and a certificate for each kind."""
+"""The generated keys, certificates, tokens and passwords of a secure standalone cluster.
+
+Its processes share one folder of credentials, with one certificate for each kind of process. The
+*identities file* gives each certificate or token its role in the gRPC services.
+"""
 
 import json
 from collections.abc import Callable
@@ -50,24 +54,29 @@ class Credentials:
         self.plugin_file = self.folder / "plugin.properties"
 
     def admit_coordinator(self) -> None:
-        """Adds the coordinator to an identities file from before that role."""
+        """Adds the coordinator to an identities file that was written before that role existed."""
         self._admit(Role.COORDINATOR)
 
     def admit_replica(self) -> None:
-        """Adds read replicas to an identities file from before that role."""
+        """Adds read replicas to an identities file that was written before that role existed."""
         self._admit(Role.REPLICA)
 
     @property
     def replica_identities_file(self) -> Path:
-        """The identities file of a read replica's own metadata service, in which the replica's
-        brokers have the broker role.
+        """The identities file of a read replica's own metadata service.
+
+        In that service, the replica's brokers have the broker role.
         """
         people = [*self._lines_of(Role.OPERATOR), *self._lines_of(Role.VIEWER)]
         lines = [f"replica {Role.BROKER} cert:replica", *people]
         return self._file("replica.identities", lambda: "\n".join(lines))
 
     def _admit(self, role: Role) -> None:
-        """A role is added once, with its certificate, so lines that are removed later stay removed."""
+        """Adds a role to the identities file if it is missing, and creates the role's certificate.
+
+        Nothing is added once the certificate exists, so lines that the user removes later stay
+        removed.
+        """
         if exists(self.folder / f"{role}.pem"):
             return
         if Identities.read(self.identities_file).by_certificate([role]) is None:
@@ -108,8 +117,8 @@ class Credentials:
     def cli_environment(self, role: str) -> dict[str, str]:
         """Variables of the `aquifer` command. Only an operator gets the Kafka login."""
         login = {"AQUIFER_ADMIN_COMMAND_CONFIG": str(self.command_file)}
-        own = settings.command_variables(self._tls("client"), self.token_file(role))
-        return (login if role == Role.OPERATOR else {}) | own
+        variables = settings.command_variables(self._tls("client"), self.token_file(role))
+        return (login if role == Role.OPERATOR else {}) | variables
 
     def plugin_properties(self) -> dict[str, str]:
         """Properties of an Apache Kafka broker with the plugin."""
@@ -129,9 +138,10 @@ class Credentials:
         java = settings.admin_login(self.ca_file, self.password(ADMIN))
         write_private(self.java_client_file, format_properties(servers | java).decode())
         write_private(self.plugin_file, format_properties(self.plugin_properties()).decode())
-        # Without addresses: the command asks the metadata service which brokers are running.
+        # The `aquifer` command needs no addresses: it asks the metadata service for the brokers.
         write_private(self.command_file, format_properties(self.librdkafka()).decode())
-        # Distributions' kcat may have a librdkafka before 2.6.1, whose SCRAM nonce is invalid.
+        # PLAIN, because a distribution's kcat may have a librdkafka before 2.6.1, whose SCRAM nonce
+        # is invalid.
         plain = servers | self.librdkafka() | {"sasl.mechanism": "PLAIN"}
         # librdkafka's tools do not read Java's escapes.
         lines = (f"{key}={value}\n" for key, value in plain.items())
@@ -139,23 +149,23 @@ class Credentials:
 
     def service_environment(self, name: str) -> dict[str, str]:
         """Variables of storage, metadata, manager or coordinator."""
-        own = settings.service_variables(name, self._tls(name), self.identities_file)
+        variables = settings.service_variables(name, self._tls(name), self.identities_file)
         if name == "manager":
-            own["DELETION_FAILURE_CLIENT_PROPERTIES"] = json.dumps(self.librdkafka())
-        return settings.prefixed(f"AQUIFER_{name.upper()}_", own)
+            variables["DELETION_FAILURE_CLIENT_PROPERTIES"] = json.dumps(self.librdkafka())
+        return settings.prefixed(f"AQUIFER_{name.upper()}_", variables)
 
     def broker_properties(
         self, client_address: str, internal_address: str, *, name: str = "broker"
     ) -> dict[str, str]:
         """Properties of a broker with the certificate `name`: SASL for clients, mutual TLS for other brokers."""
         listeners = settings.broker_listeners(client_address, internal_address)
-        own = settings.broker_properties(
+        security = settings.broker_properties(
             self._tls(name),
             identities=self.identities_file,
             users=self.users_file,
             super_users=(name, "manager"),
         )
-        return own | {"listeners": listeners, "advertised.listeners": listeners}
+        return security | {"listeners": listeners, "advertised.listeners": listeners}
 
     def _tls(self, name: str) -> TlsPaths:
         return TlsPaths(ca=self.ca_file, pem=self.pem_file(name))
@@ -165,8 +175,11 @@ class Credentials:
         return "\n".join([settings.IDENTITIES_HEADER, *lines])
 
     def _lines_of(self, role: Role) -> list[str]:
+        """Returns a role's lines of the identities file: one for each of its processes, and one for its token."""
         token = "".join(read_lines(self.token_file(role)).values())
-        processes = [name for name, own in settings.PROCESS_ROLES.items() if own is role]
+        processes = [
+            name for name, process_role in settings.PROCESS_ROLES.items() if process_role is role
+        ]
         return [
             *(f"{name} {role} cert:{name}" for name in processes),
             settings.token_identity(role, token),

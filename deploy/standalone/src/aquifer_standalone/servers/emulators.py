@@ -46,6 +46,7 @@ class Emulator(ABC):
         self._root = root.resolve()
         self._port = port or hold_port()
         self._url = f"http://{LOOPBACK}:{self._port.number}"
+        # Making a client fails at once if the back end's library is not installed.
         cloud_client(self.options(bucket)).close()
 
     @abstractmethod
@@ -155,7 +156,7 @@ class FakeGcsServer(Emulator):
         }
 
     def create_bucket(self, bucket: str) -> None:
-        """A bucket is a folder."""
+        """Creates a bucket unless it exists. For this emulator, a bucket is a folder."""
         (self._root / "fake-gcs" / bucket).mkdir(parents=True, exist_ok=True)
         super().create_bucket(bucket)
 
@@ -168,5 +169,5 @@ class FakeGcsServer(Emulator):
             f"-filesystem-root={self._root / 'fake-gcs'}",
             "-log-level=warn",
         )
-        # It reports times in the local zone, and Google's library parses only UTC.
+        # The emulator reports times in the local zone, and Google's library parses only UTC.
         return arguments, {"TZ": "UTC"}

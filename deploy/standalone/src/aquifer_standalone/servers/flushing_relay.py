@@ -1,8 +1,10 @@
-"""Runs an HTTP server that does not flush, and holds back the response to each write until its folder is on disk.
+"""Runs an HTTP server that does not flush its files, behind a relay that makes its writes durable.
+
+The relay holds back the response to each write request until the server's folder is on disk. It is
+needed for SeaweedFS, which can be told to flush an object's bytes, but never flushes its index or
+the object's name.
 
 Usage: `python -m aquifer_standalone.servers.flushing_relay FOLDER PORT SERVER_PORT COMMAND...`.
-
-SeaweedFS can be told to flush an object's bytes, but never flushes its index or the object's name.
 """
 
 import os
@@ -60,6 +62,7 @@ class Folder:
 
 
 def _scan(folder: str, files: dict[str, _FileState], listings: dict[str, dict[str, int]]) -> None:
+    """Walks a tree, and adds each file's state to `files` and each directory's names and inodes to `listings`."""
     with os.scandir(folder) as scanned:
         entries = list(scanned)
     listings[folder] = {entry.name: entry.inode() for entry in entries}
@@ -73,7 +76,8 @@ def _scan(folder: str, files: dict[str, _FileState], listings: dict[str, dict[st
 
 
 def _flush(path: str) -> None:
-    # The server removes a file only once it has flushed the file's successor.
+    """Flushes a file or directory to disk, unless it has been removed."""
+    # A missing file is harmless: the server removes one only after flushing the file that replaces it.
     with suppress(FileNotFoundError):
         descriptor = os.open(path, os.O_RDONLY)
         try:
@@ -83,7 +87,11 @@ def _flush(path: str) -> None:
 
 
 class _Connection:
-    """One client, which sends its next request only after the previous response."""
+    """The relay of one client's connection.
+
+    The client sends its next request only after the previous response. So the first bytes in each
+    direction after a turn are the start of a request or of a response.
+    """
 
     def __init__(self, folder: Folder) -> None:
         self._folder = folder
@@ -91,6 +99,7 @@ class _Connection:
         self._is_write = False
 
     def relay(self, client: socket.socket, server_port: int) -> None:
+        """Connects to the server, and copies bytes in both directions until the connection ends."""
         with (
             client,
             suppress(OSError),
@@ -111,6 +120,10 @@ class _Connection:
             self._is_between_requests, self._is_write = False, not start.startswith(_READS)
 
     def _see_response(self, start: bytes) -> None:
+        """Flushes the folder before the first bytes of the final response to a write are passed on.
+
+        The process exits if the flush fails.
+        """
         if self._is_between_requests or start.startswith(_CONTINUE):
             return
         self._is_between_requests = True
@@ -124,6 +137,10 @@ class _Connection:
 
 
 def _copy(source: socket.socket, sink: socket.socket, see: Callable[[bytes], None]) -> None:
+    """Copies bytes from `source` to `sink` until the stream ends, and then shuts down the sink's writing side.
+
+    `see` gets the first bytes of each read before they are passed on.
+    """
     buffer = memoryview(bytearray(_BUFFER_BYTES))
     with suppress(OSError):
         sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -144,7 +161,7 @@ def serve(listener: socket.socket, server_port: int, folder: Folder) -> None:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Serves until the command ends, and returns its exit code. SIGTERM is passed on."""
+    """Runs the server's command behind the relay, and returns its exit code. SIGTERM is passed on to it."""
     root, port, server_port, *command = arguments
     listener = socket.create_server((LOOPBACK, int(port)), backlog=socket.SOMAXCONN)
     with listener, subprocess.Popen(launcher_argv(command, None)) as server:

@@ -101,7 +101,11 @@ class EmbeddedS3:
         )
 
     def spec(self) -> ProcessSpec:
-        """Describe the server to a supervisor."""
+        """Describes the server's process to a supervisor.
+
+        With `fsync`, clients connect to a relay, which flushes the data folder before it passes on
+        the response to a write. Otherwise the server itself listens on the relay's port.
+        """
         options = _OPTIONS | {
             option: str(port.number) for option, port in zip(_LISTENERS, self._ports, strict=True)
         }
@@ -123,7 +127,7 @@ class EmbeddedS3:
             readiness=lambda: s3_writable(self.target, self.bucket),
             ports=self._ports,
             ready_timeout_s=60.0,
-            # It has written everything out after a second, then may wait for idle connections to close.
+            # The server has written everything after a second, but may then wait for idle connections.
             stop_grace_s=3.0,
         )
 
@@ -136,6 +140,7 @@ class EmbeddedS3:
         return variables
 
     def _sockets(self) -> dict[str, str]:
+        """Returns the options that put the server's Unix sockets in the data folder, unless a path is too long."""
         paths = {
             "s3.localSocket": self._data_dir / "s3.sock",
             "filer.localSocket": self._data_dir / "filer.sock",
@@ -147,6 +152,7 @@ class EmbeddedS3:
         }
 
     async def _prepare(self) -> None:
+        """Writes the S3 credentials and new certificates for the server's internal TLS, before each start."""
         self._data_dir.mkdir(parents=True, exist_ok=True)
         # The server saves its options and would reuse those that are no longer passed.
         (self._data_dir / "mini.options").unlink(missing_ok=True)
