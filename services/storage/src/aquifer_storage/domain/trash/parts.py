@@ -1,4 +1,9 @@
-"""Copies the deleted records at the start of a segment that its topic still has, as a segment of another topic."""
+"""Copies part of a segment as a new segment of a restore's target topic.
+
+The usual part is the deleted records at the start of a segment that its topic still has. The copy
+is *cut* at the part's end offset. It also leaves out the offsets in `part.final`, whose deletion is
+*final* because their grace period has ended.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
@@ -43,8 +48,12 @@ class Part:
     """A segment up to an offset, without the records whose deletion is final.
 
     Attributes:
-        outcomes: A result of `find_outcomes`.
-        spares: A result of `find_spare_batches`.
+        end_offset: The last offset to copy.
+        final: The offsets to leave out.
+        outcomes: By first offset, whether each transaction that is undecided at the segment's end
+            commits; None if that is unknown.
+        spares: By base offset, batches of overlapping segments that replace this segment's fillers,
+            which stand in for lost batches.
     """
 
     source: RemoteLogSegmentMetadata
@@ -70,30 +79,34 @@ class _CutLog:
 async def copy_parts(
     storage: RemoteStorage, wanted: Restoration, parts: Sequence[Part]
 ) -> AsyncGenerator[list[StoredSegment | str]]:
-    """Yields each copy, or the reason why there is none.
+    """Copies each part to the target, and yields a list with the new segment or a failure message.
 
-    It skips what other segments of the target have, and segments that are gone.
+    It skips a part that has only final offsets or whose segment is gone. It also skips a part of
+    the source topic that a segment of the target already covers. The list is empty if no batch was
+    left.
     """
     folder = f"{wanted.target_topic}-{wanted.target_topic_id}/"
     async with closing(storage.list_stored_segments(folder)) as listing:
-        present = [stored.metadata async for stored in listing]
+        target_segments = [stored.metadata async for stored in listing]
     for part in parts:
-        source, number = part.source, part.source.topic_id_partition.partition
+        source, partition = part.source, part.source.topic_id_partition.partition
         if not (offsets := without([range(source.start_offset, part.end_offset + 1)], part.final)):
             continue
-        target, end_offset = wanted.partition(number), offsets[-1][-1]
+        target, end_offset = wanted.partition(partition), offsets[-1][-1]
         if source.topic_id_partition != target and any(
             copy.topic_id_partition == target
             and copy.start_offset <= source.start_offset <= end_offset <= copy.end_offset
-            for copy in present
+            for copy in target_segments
         ):
             continue
         try:
             copy = await _copy(storage, replace(part, end_offset=end_offset), target, wanted.owner)
         except RemoteResourceNotFoundError:
-            continue  # It has moved to the trash, or was replaced. The caller sees what is missing in the end.
+            # The segment has moved to the trash, or was replaced. The caller finds out at the end
+            # which offsets are missing.
+            continue
         except CorruptDataError as error:
-            yield [failure(number, range(source.start_offset, end_offset + 1), error.message)]
+            yield [failure(partition, range(source.start_offset, end_offset + 1), error.message)]
         else:
             yield [copy] if copy else []
 
@@ -103,37 +116,54 @@ async def find_outcomes(
     last: RemoteLogSegmentMetadata,
     later: Iterable[RemoteLogSegmentMetadata],
 ) -> dict[int, bool | None]:
-    """Returns, by first offset, whether each transaction commits that is undecided at the end of a
-    restored log; None if that is unknown.
+    """Finds the outcomes of the transactions that are undecided at the end of a restored log.
 
-    Apache Kafka records an outcome only with its marker, which can be in the `later` segments of
-    the source.
+    Apache Kafka records an outcome only with its marker, which can be in a later segment of the
+    source. So the indexes of those segments are read until all outcomes are known or offsets are
+    missing.
+
+    Args:
+        last: The last segment of the restored log.
+        later: The source's segments, in the order of their offsets.
+
+    Returns:
+        By each transaction's first offset: True if it commits, False if it aborts, None if unknown.
     """
     outcomes: dict[int, bool | None] = {}
     with suppress(CorruptDataError, RemoteResourceNotFoundError):
         snapshot = await read_index(storage, last, IndexType.PRODUCER_SNAPSHOT)
         undecided = open_at_end(snapshot, last.end_offset).undecided if snapshot else ()
         outcomes = dict.fromkeys(each.first_offset for each in undecided)
-        reached = last.end_offset
+        examined_until = last.end_offset
         for segment in later:
-            if None not in outcomes.values() or segment.start_offset > reached + 1:
+            if None not in outcomes.values() or segment.start_offset > examined_until + 1:
                 break
-            if segment.end_offset <= reached:
+            if segment.end_offset <= examined_until:
                 continue
             if not (snapshot := await read_index(storage, segment, IndexType.PRODUCER_SNAPSHOT)):
                 break
-            reached, state = segment.end_offset, open_at_end(snapshot, segment.end_offset)
-            ended = decode_entries(await read_index(storage, segment, IndexType.TRANSACTION) or b"")
-            aborted = {each.first_offset for each in (*ended, *state.aborted)}
+            examined_until, state = segment.end_offset, open_at_end(snapshot, segment.end_offset)
+            indexed_aborts = decode_entries(
+                await read_index(storage, segment, IndexType.TRANSACTION) or b""
+            )
+            aborted = {each.first_offset for each in (*indexed_aborts, *state.aborted)}
             still_open = {each.first_offset for each in state.undecided} - aborted
-            for first in (e for e in outcomes if outcomes[e] is None and e not in still_open):
-                outcomes[first] = first not in aborted
+            # A transaction that has ended without being aborted has committed.
+            for first_offset in (
+                e for e in outcomes if outcomes[e] is None and e not in still_open
+            ):
+                outcomes[first_offset] = first_offset not in aborted
     return outcomes
 
 
 async def _copy(
     storage: RemoteStorage, part: Part, target: TopicIdPartition, owner: SegmentOwner
 ) -> StoredSegment | None:
+    """Stores a part as a new segment of `target`, and returns it; None if the part has no batches.
+
+    The batches are read twice: first to build the offset and time indexes, then for the upload. The
+    transaction index, the producer snapshot and the leader epochs are cut at the part's end too.
+    """
     source, end_offset, size_bytes = part.source, part.end_offset, 0
     indexes = IndexBuilder(source.start_offset, _INDEX_INTERVAL_BYTES)
     async for batches in _cut(storage, part):
@@ -144,21 +174,28 @@ async def _copy(
         return None
     aborted = list(decode_entries(await read_index(storage, source, IndexType.TRANSACTION) or b""))
     snapshot = await read_index(storage, source, IndexType.PRODUCER_SNAPSHOT)
-    indexed = [entry for entry in aborted if entry.last_offset <= end_offset]
+    indexed_aborts = [entry for entry in aborted if entry.last_offset <= end_offset]
     if end_offset < source.end_offset or part.outcomes:
-        later = open_at_end(snapshot, source.end_offset) if snapshot else OpenAtEnd()
-        unmarked = [*aborted[len(indexed) :], *later.aborted]
-        unmarked += (e for e in later.undecided if part.outcomes.get(e.first_offset) is False)
-        undecided = [e for e in later.undecided if part.outcomes.get(e.first_offset) is None]
-        if owner.restored_for:  # No leader will write markers, so only the index can hide them.
-            begun = (entry for entry in unmarked if entry.first_offset <= end_offset)
-            indexed += (replace(entry, last_offset=end_offset) for entry in begun)
-            unmarked = []
-        snapshot = _open_at(end_offset, unmarked, undecided)
-    ended = b"".join(map(encode_entry, indexed))
+        # Build a new snapshot for the transactions whose markers are not in the copy.
+        open_at_source_end = open_at_end(snapshot, source.end_offset) if snapshot else OpenAtEnd()
+        aborts_without_marker = [*aborted[len(indexed_aborts) :], *open_at_source_end.aborted]
+        aborts_without_marker += (
+            e for e in open_at_source_end.undecided if part.outcomes.get(e.first_offset) is False
+        )
+        undecided = [
+            e for e in open_at_source_end.undecided if part.outcomes.get(e.first_offset) is None
+        ]
+        if owner.restored_for:
+            # The target is served by read replicas of Apache Kafka. No leader will write abort
+            # markers, so only the transaction index can hide the aborted records.
+            begun = (entry for entry in aborts_without_marker if entry.first_offset <= end_offset)
+            indexed_aborts += (replace(entry, last_offset=end_offset) for entry in begun)
+            aborts_without_marker = []
+        snapshot = _open_at(end_offset, aborts_without_marker, undecided)
+    transaction_index = b"".join(map(encode_entry, indexed_aborts))
     epochs = parse_leader_epochs(await storage.fetch_index(source, IndexType.LEADER_EPOCH))
     offset_index, time_index = indexes.finish()
-    starts = source.segment_leader_epochs.items()
+    epoch_starts = source.segment_leader_epochs.items()
     if rewrite := (await storage.describe_segment(source)).metadata.rewrite:
         rewrite = replace(rewrite, compacted_below=min(rewrite.compacted_below, end_offset + 1))
     metadata = replace(
@@ -167,8 +204,10 @@ async def _copy(
         end_offset=end_offset,
         segment_size_bytes=size_bytes,
         max_timestamp_ms=indexes.max_timestamp_ms,
-        segment_leader_epochs={epoch: start for epoch, start in starts if start <= end_offset},
-        txn_index_empty=not ended,
+        segment_leader_epochs={
+            epoch: start for epoch, start in epoch_starts if start <= end_offset
+        },
+        txn_index_empty=not transaction_index,
         custom_metadata=None,
         rewrite=rewrite,
     )
@@ -176,7 +215,7 @@ async def _copy(
         log_segment=_CutLog(storage, part, size_bytes),
         offset_index=offset_index,
         time_index=time_index,
-        transaction_index=ended or None,
+        transaction_index=transaction_index or None,
         producer_snapshot=snapshot,
         leader_epochs=format_leader_epochs(e for e in epochs if e.start_offset <= end_offset),
     )
@@ -185,20 +224,25 @@ async def _copy(
 
 
 async def _cut(storage: RemoteStorageManager, part: Part) -> AsyncIterator[list[RecordBatch]]:
-    """Yields a part's batches, some at a time. The last one ends at the part's last offset."""
-    last: list[RecordBatch] = []
+    """Yields the batches of a part's copy, a list at a time.
+
+    Spare batches replace fillers, and finally deleted records are left out. The last batch is held
+    back, so that it can be cut to end at the part's end offset.
+    """
+    held_back: list[RecordBatch] = []
     async for found in read_batches(storage, part.source, part.end_offset):
-        batches = last + [
+        batches = held_back + [
             await spare.read(storage) if (spare := part.spares.get(batch.base_offset)) else batch
             for batch in found
         ]
-        last = batches[-1:]
+        held_back = batches[-1:]
         if kept := await asyncio.to_thread(_without_final, batches[:-1], part):
             yield kept
-    for batch in last:
+    for batch in held_back:
         if not batch.is_control:
             yield [await asyncio.to_thread(_cut_batch, batch, part.end_offset, part)]
-        elif batch.last_offset > part.end_offset:  # Only a gap's filler has several offsets.
+        elif batch.last_offset > part.end_offset:
+            # The only control batch with several offsets is a filler, which stands in for a gap.
             offsets = range(batch.base_offset, part.end_offset + 1)
             yield [filler(offsets, batch.partition_leader_epoch)]
         else:
@@ -206,7 +250,10 @@ async def _cut(storage: RemoteStorageManager, part: Part) -> AsyncIterator[list[
 
 
 def _without_final(batches: Sequence[RecordBatch], part: Part) -> list[RecordBatch]:
-    """Markers always stay, so that every transaction keeps its outcome."""
+    """Returns the batches without their finally deleted records, dropping those that have no other.
+
+    Transaction markers always stay, so that every transaction keeps its outcome.
+    """
     return [
         batch if batch.is_control else _cut_batch(batch, batch.last_offset, part)
         for batch in batches
@@ -225,8 +272,10 @@ def _cut_batch(batch: RecordBatch, last_offset: int, part: Part) -> RecordBatch:
 def _open_at(
     end_offset: int, aborted: Sequence[AbortedTransaction], undecided: Sequence[AbortedTransaction]
 ) -> bytes:
-    """Returns a producer snapshot with the transactions whose markers the cut leaves out, so that
-    aborted records stay hidden.
+    """Returns a producer snapshot of the transactions that are open at `end_offset`.
+
+    These are the transactions that have begun by then, and whose markers the cut leaves out. The
+    snapshot says which of them are aborted, so that their records stay hidden.
     """
     producers = ProducerState(end_offset + 1)
     begun = [entry for entry in (*aborted, *undecided) if entry.first_offset <= end_offset]

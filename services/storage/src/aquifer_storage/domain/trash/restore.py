@@ -1,8 +1,11 @@
-"""Gives segments in the trash to another topic without moving their data.
+"""Gives segments in the trash to another topic, the *target*, without moving their data.
 
-The topic gets a manifest that names the deleted segment as its origin. A mark at the origin's
-manifest key and a pin in the trash keep the purge and the sweep away from the data, which goes when
-the new segment does.
+An *entry* is the trash's object with a deleted segment's manifest. To *link* the segment is to give
+the target a manifest that names the deleted segment as its *origin*. Two small objects keep the
+purge and the sweep away from the data: a *mark* at the origin's manifest key, and a *pin* in the
+trash. The data is deleted when the new segment is.
+
+Where a result is a segment or a manifest, a string in its place is the reason for a failure.
 """
 
 import asyncio
@@ -95,23 +98,27 @@ class TrashRestore:
         self._slots = asyncio.Semaphore(_AT_ONCE)
 
     async def restore(self, wanted: Restoration) -> AsyncGenerator[list[StoredSegment | str]]:
-        """Yields pages with the target's segments, and a sentence for each one that cannot be restored."""
+        """Restores the wanted entries, and yields pages of the target's segments and failure messages.
+
+        The pages include the segments that the target already had. The restored entries are removed
+        from the trash before each page is yielded.
+        """
         page: list[StoredSegment | str] = []
         seen: set[RemoteLogSegmentId] = set()
-        taken: list[TrashEntry] = []
+        restored_entries: list[TrashEntry] = []
         async for entry, result in self._results(wanted):
             if isinstance(result, str):
                 page.append(result)
             else:
-                taken += [entry] if entry else []
+                restored_entries += [entry] if entry else []
                 if result.metadata.segment_id not in seen:
                     seen.add(result.metadata.segment_id)
                     page.append(result)
             if len(page) >= _PAGE:
-                await self._remove(taken)
+                await self._remove(restored_entries)
                 yield page
-                page, taken = [], []
-        await self._remove(taken)
+                page, restored_entries = [], []
+        await self._remove(restored_entries)
         yield page
 
     async def is_linked(self, segment: RemoteLogSegmentMetadata) -> bool:
@@ -121,19 +128,30 @@ class TrashRestore:
     async def _results(
         self, wanted: Restoration
     ) -> AsyncIterator[tuple[TrashEntry | None, StoredSegment | str]]:
+        """Yields the target's existing segments, and then restores each wanted entry.
+
+        Each item is the trash entry, or None for an existing segment, with the segment or a failure
+        message.
+        """
         folder, epochs = f"{wanted.target_topic}-{wanted.target_topic_id}/", EpochStarts()
-        async with aclosing(self._manifests.list(folder)) as earlier:
-            async for stored in earlier:
+        async with aclosing(self._manifests.list(folder)) as existing:
+            async for stored in existing:
                 epochs.add(stored.manifest.metadata)
                 yield None, stored.stored_segment()
-        source = f"{self._keys.prefix}{wanted.topic}-{wanted.topic_id}/"
-        sizes = {info.key: info.size_bytes async for info in self._objects.list_objects(source)}
+        source_folder = f"{self._keys.prefix}{wanted.topic}-{wanted.topic_id}/"
+        listed_sizes = {
+            info.key: info.size_bytes async for info in self._objects.list_objects(source_folder)
+        }
         listed = self._entries.of_topic(wanted.topic, wanted.topic_id)
-        meant = (e async for e in listed if not wanted.reasons or e.reason in wanted.reasons)
-        read = in_order((e async for e in meant if not wanted.is_spared(e)), self._read, _AHEAD)
-        judged = self._of_one_history(read, epochs)
-        attempts = in_order(judged, partial(self._attempt, wanted, sizes), _AHEAD)
-        async with aclosing(read), aclosing(attempts):
+        with_wanted_reason = (
+            e async for e in listed if not wanted.reasons or e.reason in wanted.reasons
+        )
+        manifests = in_order(
+            (e async for e in with_wanted_reason if not wanted.is_spared(e)), self._read, _AHEAD
+        )
+        consistent = self._of_one_history(manifests, epochs)
+        attempts = in_order(consistent, partial(self._attempt, wanted, listed_sizes), _AHEAD)
+        async with aclosing(manifests), aclosing(attempts):
             async for attempt in attempts:
                 yield attempt
 
@@ -145,19 +163,32 @@ class TrashRestore:
     async def _of_one_history(
         self, read: AsyncIterator[_Read], epochs: EpochStarts
     ) -> AsyncIterator[_Read]:
-        """Refuses the segments that the new topic would hide. That depends only on those that begin no later."""
-        place = self._entries.partition_of
-        async for group in grouped(read, lambda each: (place(each[0]), each[0].start_offset)):
-            for entry, found in group:
-                if isinstance(found, Manifest) and entry.reason != TrashReason.NOT_IN_LINEAGE:
-                    epochs.add(found.metadata)
-            for entry, found in group:
-                is_replaced = isinstance(found, Manifest) and epochs.replaces(found.metadata)
-                yield entry, _REPLACED if is_replaced else found
+        """Passes entries on, but fails each segment whose offsets a later leader has used again.
+
+        The target could not serve such a segment. Whether it was replaced depends only on segments
+        that start no later. So the entries, which arrive in offset order, are judged in groups with
+        one partition and start offset. `epochs` collects where each leader epoch starts.
+        """
+        partition_of = self._entries.partition_of
+        async for group in grouped(
+            read, lambda each: (partition_of(each[0]), each[0].start_offset)
+        ):
+            for entry, manifest_or_failure in group:
+                if (
+                    isinstance(manifest_or_failure, Manifest)
+                    and entry.reason != TrashReason.NOT_IN_LINEAGE
+                ):
+                    epochs.add(manifest_or_failure.metadata)
+            for entry, manifest_or_failure in group:
+                is_replaced = isinstance(manifest_or_failure, Manifest) and epochs.replaces(
+                    manifest_or_failure.metadata
+                )
+                yield entry, _REPLACED if is_replaced else manifest_or_failure
 
     async def _attempt(
         self, wanted: Restoration, sizes: dict[str, int], read: _Read
     ) -> tuple[TrashEntry, StoredSegment | str]:
+        """Links one entry, and returns it with the new segment or a message that names its offsets."""
         async with self._slots:
             entry, result = read[0], await self._link(wanted, sizes, *read)
         if isinstance(result, str):
@@ -168,23 +199,36 @@ class TrashRestore:
     async def _link(
         self, wanted: Restoration, sizes: dict[str, int], entry: TrashEntry, deleted: Manifest | str
     ) -> StoredSegment | str:
+        """Gives a deleted segment's data to the target: writes the mark, the pin and the new manifest.
+
+        Returns the new segment, or the reason why it cannot be restored.
+
+        Args:
+            sizes: The sizes of the source topic's objects, from a listing.
+            deleted: The deleted segment's manifest, or the reason for an earlier failure.
+        """
         if isinstance(deleted, str) or not await self._has_data(deleted, sizes):
             return deleted if isinstance(deleted, str) else "its data is not in the store"
         manifest = _for_target(deleted, wanted)
-        origin, own = self._keys.of(deleted.data_metadata), self._keys.of(manifest.metadata)
+        origin, new_keys = self._keys.of(deleted.data_metadata), self._keys.of(manifest.metadata)
         may_be_held = entry.is_pinned or entry.was_restored
-        if may_be_held and (holder := await self._entries.other_holder(origin, entry.keys, own)):
+        if may_be_held and (
+            holder := await self._entries.other_holder(origin, entry.keys, new_keys)
+        ):
             return f"it was restored as {holder}"
-        target = own.manifest.removeprefix(self._keys.prefix)
-        is_marked = await self._objects.create(entry.keys.manifest, encode_restored(target))
-        if not is_marked and (refusal := await self._take_over(entry, target)):
+        new_manifest_key = new_keys.manifest.removeprefix(self._keys.prefix)
+        has_created_mark = await self._objects.create(
+            entry.keys.manifest, encode_restored(new_manifest_key)
+        )
+        if not has_created_mark and (refusal := await self._take_over(entry, new_manifest_key)):
             return refusal
-        # A whole purge may have passed between the read and the mark, but only of an entry that was nearly due.
-        is_late = entry.kept_until_ms < self._clock.now_ms() + _CLOCK_MARGIN_MS
-        if is_late and not await self._has_data(deleted, {}):
+        # If the entry was nearly due, a purge may have erased it completely between the read of its
+        # manifest and the mark. So check the data again, without the listing.
+        is_nearly_due = entry.kept_until_ms < self._clock.now_ms() + _CLOCK_MARGIN_MS
+        if is_nearly_due and not await self._has_data(deleted, {}):
             await self._objects.delete([entry.keys.manifest])
             return _ERASED
-        await self._entries.pin(origin, own)
+        await self._entries.pin(origin, new_keys)
         return (await self._manifests.create(manifest)).stored_segment()
 
     async def _has_data(self, manifest: Manifest, sizes: dict[str, int]) -> bool:
@@ -194,26 +238,34 @@ class TrashRestore:
         return True
 
     async def _take_over(self, entry: TrashEntry, target: str) -> str | None:
-        """Accepts the mark of this restore, or of one that gave up before its manifest.
+        """Tries to use the mark that is already at an entry's manifest key, and returns None if it can.
 
-        Otherwise returns the obstacle.
+        The mark can be used if it names `target`, this restore's manifest key. The mark of a
+        restore that gave up before writing its manifest is replaced. Otherwise it returns the
+        reason for the failure.
         """
         try:
             found = await self._objects.get(entry.keys.manifest)
         except RemoteResourceNotFoundError:
             return _ERASED
-        if (other := restored_as(found)) is None:
+        if (marked_target := restored_as(found)) is None:
             return "it is still being deleted, or is being erased"
-        if other == target:
+        if marked_target == target:
             return None
-        successor = keys_of_manifest(self._keys.prefix + other)
-        take = partial(self._objects.replace, entry.keys.manifest, encode_restored(target))
-        if not await self._entries.is_live_or_trashed(successor) and await take(found=found):
+        marked_keys = keys_of_manifest(self._keys.prefix + marked_target)
+        replace_mark = partial(self._objects.replace, entry.keys.manifest, encode_restored(target))
+        if not await self._entries.is_live_or_trashed(marked_keys) and await replace_mark(
+            found=found
+        ):
             return None
-        return f"it was restored as {other.partition('/')[0]}"
+        return f"it was restored as {marked_target.partition('/')[0]}"
 
     async def _remove(self, entries: Collection[TrashEntry]) -> None:
-        """Removes the entries, and then the marks that guard no data."""
+        """Removes restored entries from the trash, and then the marks that guard no data.
+
+        A segment that had been restored before has no data at its own keys, so its mark is not
+        needed.
+        """
         marks = [entry.keys.manifest for entry in entries if entry.was_restored]
         own = [key for entry in entries for key in self._entries.all_keys_of(entry)]
         for keys in (own, marks):

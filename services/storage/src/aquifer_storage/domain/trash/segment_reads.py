@@ -23,12 +23,17 @@ async def read_bytes(
 async def read_batches(
     storage: RemoteStorageManager, segment: RemoteLogSegmentMetadata, end_offset: int
 ) -> AsyncIterator[list[RecordBatch]]:
-    """Yields a segment's batches that begin no later than an offset, some at a time."""
-    rest, positions = b"", range(segment.segment_size_bytes)
+    """Yields a segment's batches that begin at or before `end_offset`, one list per read.
+
+    A batch that a read cuts off is completed by the next read, so a list may be empty.
+    """
+    incomplete_batch, positions = b"", range(segment.segment_size_bytes)
     for start in positions[::_READ_BYTES]:
-        data = rest + await read_bytes(storage, segment, positions[start : start + _READ_BYTES])
+        data = incomplete_batch + await read_bytes(
+            storage, segment, positions[start : start + _READ_BYTES]
+        )
         found = list(iter_batches(data))
-        rest = data[sum(batch.size_bytes for batch in found) :]
+        incomplete_batch = data[sum(batch.size_bytes for batch in found) :]
         yield [batch for batch in found if batch.base_offset <= end_offset]
         if found and found[-1].last_offset >= end_offset:
             return

@@ -1,8 +1,10 @@
 """Finds the batches that one copy of some offsets has lost, and another still has.
 
 A rebuild forgets what is in the trash, so a leader may tier deleted records again. If their WAL
-file is lost by then, the later copy has fillers in their place. Whichever copy a restored topic
-serves must have the records.
+file is lost by then, the later copy has *fillers* in their place: control batches that occupy the
+lost offsets. Whichever copy a restored topic serves must have the records. A *spare* is the other
+copy's batch for a filler. It has the filler's *place*: the same first offset, last offset and
+leader epoch.
 """
 
 from collections import defaultdict
@@ -57,16 +59,18 @@ class _Marker(NamedTuple):
 def overlaps_among(
     segments: Iterable[RemoteLogSegmentMetadata],
 ) -> Mapping[RemoteLogSegmentId, Sequence[RemoteLogSegmentMetadata]]:
-    """Returns, for each of a partition's segments that shares offsets with others, those others."""
-    found = defaultdict(list)
-    begun: list[RemoteLogSegmentMetadata] = []
+    """Maps each of a partition's segments to the others that share offsets with it, if any do."""
+    overlaps = defaultdict(list)
+    reaching_here: list[RemoteLogSegmentMetadata] = []
     for segment in sorted(segments, key=lambda each: each.start_offset):
-        begun = [other for other in begun if other.end_offset >= segment.start_offset]
-        for other in begun:
-            found[segment.segment_id].append(other)
-            found[other.segment_id].append(segment)
-        begun.append(segment)
-    return dict(found)
+        reaching_here = [
+            other for other in reaching_here if other.end_offset >= segment.start_offset
+        ]
+        for other in reaching_here:
+            overlaps[segment.segment_id].append(other)
+            overlaps[other.segment_id].append(segment)
+        reaching_here.append(segment)
+    return dict(overlaps)
 
 
 async def find_spare_batches(
@@ -74,21 +78,26 @@ async def find_spare_batches(
     segment: RemoteLogSegmentMetadata,
     others: Sequence[RemoteLogSegmentMetadata],
 ) -> dict[int, SpareBatch]:
-    """Returns the batches of the `others` that can replace fillers of a segment, by their first offsets.
+    """Returns, by base offset, the batches in `others` that can replace fillers of `segment`.
 
-    A compacted segment gets none, because a later record may have erased their keys.
+    A compacted segment gets none, because a later record may have erased their keys. Neither does
+    an unreadable one.
     """
     if not others or segment.is_compacted:
         return {}
-    controls: list[_Place | _Marker] = []
+    fillers_and_markers: list[_Place | _Marker] = []
     with suppress(*_UNREADABLE):
         async for batches in read_batches(storage, segment, segment.end_offset):
-            controls += _controls(batches)
-        if fillers := {each for each in controls if isinstance(each, _Place)}:
+            fillers_and_markers += _controls(batches)
+        if fillers := {each for each in fillers_and_markers if isinstance(each, _Place)}:
             spares = await _batches_at(storage, others, fillers)
             snapshot = await read_index(storage, segment, IndexType.PRODUCER_SNAPSHOT)
             still_open = open_transactions(snapshot) if snapshot else []
-            return _usable(controls, spares, {owner: first for _, owner, first, _ in still_open})
+            return _usable(
+                fillers_and_markers,
+                spares,
+                {producer_id: first_offset for _, producer_id, first_offset, _ in still_open},
+            )
     return {}
 
 
@@ -103,6 +112,10 @@ def _controls(batches: Iterable[RecordBatch]) -> Iterator[_Place | _Marker]:
 async def _batches_at(
     storage: RemoteStorageManager, segments: Sequence[RemoteLogSegmentMetadata], places: set[_Place]
 ) -> dict[_Place, SpareBatch]:
+    """Returns the data batches that the segments have at the given places.
+
+    The rest of a segment is skipped once it turns out to be corrupt or missing.
+    """
     found, end_offset = {}, max(places).last_offset
     for segment in segments:
         position = 0
@@ -112,8 +125,8 @@ async def _batches_at(
                     positions = range(position, position := position + batch.size_bytes)
                     if not batch.is_control and (place := _Place.of(batch)) in places:
                         validate_crc(batch)
-                        owner = batch.producer_id if batch.is_transactional else None
-                        found[place] = SpareBatch(segment, positions, owner)
+                        producer_id = batch.producer_id if batch.is_transactional else None
+                        found[place] = SpareBatch(segment, positions, producer_id)
     return found
 
 
@@ -122,22 +135,27 @@ def _usable(
     spares: Mapping[_Place, SpareBatch],
     open_at_end: Mapping[int, int],
 ) -> dict[int, SpareBatch]:
-    """Leaves out a transactional batch unless its transaction commits in the segment, or is known
-    to be open at its end.
+    """Returns, by base offset, the spares that can safely replace their fillers.
 
-    A log that lost a batch with its segment may not know the transaction, so that no index would
-    hide it after an abort.
+    A transactional spare is left out unless its transaction commits in the segment, or is known to
+    be open at the segment's end. A log that lost a batch with its segment may not know the
+    transaction, so that no index would hide the batch after an abort.
+
+    Args:
+        controls: The segment's fillers and transaction markers, in offset order.
+        open_at_end: By producer id, the first offset of its transaction that is open at the end.
     """
-    usable, known_from = {}, dict(open_at_end)
+    # Walking backwards, `safe_from` has the lowest offset at which each producer's spares are safe.
+    usable, safe_from = {}, dict(open_at_end)
     for control in reversed(controls):
         if isinstance(control, _Marker):
-            known_from.pop(control.producer_id, None)
+            safe_from.pop(control.producer_id, None)
             if control.commits:
-                known_from[control.producer_id] = 0
+                safe_from[control.producer_id] = 0
         elif (spare := spares.get(control)) is None:
-            known_from.clear()  # The filler may stand for a marker.
+            safe_from.clear()  # A filler without a spare may stand for any producer's marker.
         elif spare.producer_id is None or (
-            spare.producer_id in known_from and known_from[spare.producer_id] <= control.base_offset
+            spare.producer_id in safe_from and safe_from[spare.producer_id] <= control.base_offset
         ):
             usable[control.base_offset] = spare
     return usable

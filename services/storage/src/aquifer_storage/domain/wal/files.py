@@ -53,7 +53,13 @@ _MAX_TOPIC_LENGTH: Final = 249
 class WalFiles:
     """The WAL files of a store. Whole files are cached, so all partitions of a file share one GET.
 
-    A backlog may not fit the cache. A file that was evicted before it was of much use is read by section.
+    A file consists of *sections*, each with one partition's batches, and a *footer* that lists them
+    and has the wrapped data key if the file is encrypted. Positions count the sections' record
+    bytes.
+
+    A backlog may not fit the cache. So each download also leaves an *outline*, the sections'
+    positions and checksums. With it, a file that was evicted before it was of much use is read by
+    section.
     """
 
     def __init__(
@@ -97,9 +103,10 @@ class WalFiles:
         sizes: Sequence[tuple[TopicIdPartition, int]],
         data: AsyncIterator[memoryview],
     ) -> None:
-        """Stores `data` as sections of the given sizes. Idempotent.
+        """Stores `data` as a file with sections of the given sizes, and caches it. Idempotent.
 
-        Brokers take turns, and a small file does not wait for large ones.
+        When uploads have to queue, brokers take turns, and a small file does not wait for large
+        ones.
 
         Raises:
             InvalidRequestError: The sizes are invalid, or the file exists with other content.
@@ -140,9 +147,11 @@ class WalFiles:
         return data
 
     async def _by_section(self, address: WalAddress, position: int, size: int) -> Buffer | None:
-        """Reads only the sections that a range touches.
+        """Reads a range by downloading only the sections that it touches.
 
-        Returns None if the whole file should be read, which also reports any damage.
+        Returns None if the caller should read the whole file instead. That is so if there is no
+        outline, the outline advises it, or a section is missing or damaged, which the whole read
+        then reports.
         """
         outline = self._outlines.get(address)
         if outline is None or (wanted := outline.range_for(position, size)) is None:
@@ -159,6 +168,8 @@ class WalFiles:
         return await self._threads.run(outline.read, position, size, stored)
 
     async def _from_whole(self, address: WalAddress, position: int, size: int) -> Buffer:
+        """Reads a range from the cached file, after downloading the whole file if necessary."""
+
         async def download() -> WalObject:
             stored = await self._load(address, self._reading)
             self._outlines[address] = Outline(stored)
@@ -166,7 +177,8 @@ class WalFiles:
 
         stored = await self._cache.get(address, download)
         try:
-            if stored.cipher is None and (stored.is_verified or size <= _INLINE_BYTES):
+            is_cheap = stored.cipher is None and (stored.is_verified or size <= _INLINE_BYTES)
+            if is_cheap:
                 return stored.read(position, size)
             return await self._threads.run(stored.read, position, size)
         except CorruptDataError:
@@ -174,7 +186,11 @@ class WalFiles:
             raise
 
     async def scan(self, cluster_id: str) -> AsyncIterator[WalFile]:
-        """Lists a cluster's files, without their partitions. A rebuild does so before its database owns the cluster."""
+        """Lists a cluster's files, without their partitions.
+
+        It does not require that this database owns the cluster, because a rebuild lists before
+        that.
+        """
         await self._require_store()
         async for info in self._verifying.list_objects(self._keys.of_cluster(cluster_id)):
             if address := self._keys.parse(info.key):
@@ -185,7 +201,10 @@ class WalFiles:
     async def describe(
         self, address: WalAddress, *, verify: bool
     ) -> tuple[Footer, list[TopicIdPartition]]:
-        """Reads the footer from the store and, with `verify`, finds the partitions with corrupt sections."""
+        """Returns a file's footer, read from the store, and the partitions whose sections are corrupt.
+
+        Without `verify`, only the footer is read and the list is empty.
+        """
         if verify:
             stored = await self._load(address, self._verifying)
             return stored.footer, await self._threads.run(_corrupt_partitions, stored)
@@ -210,7 +229,10 @@ class WalFiles:
             yield KeyReference(key_id=key.key_id, kind="wal", object_key=self._keys.of(address))
 
     async def rewrap(self, key_id: str) -> int:
-        """Rewrites the footers that name a key with the active key; returns their number."""
+        """Rewraps with the active key each file's data key that is wrapped with `key_id`.
+
+        Only the footer changes. Returns the number of files that were rewritten.
+        """
         await self._require_identity()
         count = 0
         async for address, key in self._encrypted():
@@ -232,6 +254,7 @@ class WalFiles:
         self._threads.close()
 
     async def _encrypted(self) -> AsyncIterator[tuple[WalAddress, WrappedKey]]:
+        """Yields the address and wrapped data key of every encrypted file of all clusters."""
         async for info in self._verifying.list_objects(self._keys.root):
             if address := self._keys.parse(info.key):
                 try:
@@ -250,6 +273,7 @@ class WalFiles:
         return decode_footer(str(address), tail, start + len(tail))
 
     async def _load(self, address: WalAddress, objects: ObjectStore) -> WalObject:
+        """Downloads a whole file through `objects`, parses its footer, and unwraps any data key."""
         try:
             async with self._downloads:
                 data = await objects.get(self._keys.of(address))
@@ -278,7 +302,13 @@ def _check_sections(sizes: Sequence[tuple[TopicIdPartition, int]]) -> None:
 async def _receive(
     sizes: Sequence[tuple[TopicIdPartition, int]], data: AsyncIterator[memoryview]
 ) -> list[tuple[TopicIdPartition, list[memoryview]]]:
+    """Splits a stream into sections of the given sizes, each as a list of views without copying.
+
+    Raises:
+        InvalidRequestError: The stream is shorter or longer than the sections together.
+    """
     sections = []
+    # `start` and `end` bound the current section, relative to the current piece of the stream.
     piece, start = memoryview(b""), 0
     for partition, size in sizes:
         pieces, end = [], start + size

@@ -1,4 +1,10 @@
-"""The WAL file format: sections, footer, trailer. Specified in docs/reference/storage-format.md."""
+"""The WAL file format, which docs/reference/storage-format.md specifies.
+
+A file has *sections*, each with one partition's batches, then a *footer* that lists the sections,
+and then a fixed-size *trailer* with the footer's size and checksum. A *position* counts record
+bytes. In an encrypted file each section is followed by an authentication tag, which positions do
+not count. A file's `identity` is `<cluster id>/<file name>`.
+"""
 
 import hashlib
 import struct
@@ -66,7 +72,11 @@ class Footer:
         return self.stored_range(len(self.sections) - 1).stop if self.sections else 0
 
     def covering(self, position: int, size: int) -> range:
-        """Indexes of the sections that a range touches; raises `PositionOutOfRangeError`."""
+        """Returns the indexes of the sections that a range of record bytes touches.
+
+        Raises:
+            PositionOutOfRangeError: The range is empty, or not within the file.
+        """
         end = self.sections[-1].position + self.sections[-1].size
         if not 0 <= position < position + size <= end:
             raise PositionOutOfRangeError(
@@ -136,7 +146,10 @@ def encode(
     sections: Sequence[tuple[TopicIdPartition, Sequence[Buffer]]],
     encryption: tuple[WrappedKey, SegmentCipher] | None = None,
 ) -> WalObject:
-    """Builds a file from each partition's record bytes."""
+    """Builds a file from each partition's record bytes, encrypting each section if asked to.
+
+    `encryption` is the wrapped data key for the footer, and the cipher that uses that key.
+    """
     key, cipher = encryption or (None, None)
     body: list[Buffer] = []
     entries = []
@@ -154,7 +167,7 @@ def encode(
 
 
 def encode_footer(footer: Footer) -> bytes:
-    """The footer and the trailer."""
+    """Returns the bytes of the footer and the trailer. Without encryption the key's fields are empty."""
     key = footer.key or WrappedKey(key_id="", algorithm="", data=b"")
     fields = (footer.identity.encode(), key.key_id.encode(), key.algorithm.encode(), key.data)
     parts = [_HEAD.pack(_VERSION, len(footer.sections)), *map(_prefixed, fields)]
@@ -177,7 +190,9 @@ def tail_bytes(identity: str, tail: bytes) -> int:
 
 
 def decode_footer(identity: str, tail: bytes, object_bytes: int) -> Footer:
-    """Parses the footer from at least the last `tail_bytes` of an object.
+    """Checks and parses the footer of a file whose whole size is `object_bytes`.
+
+    `tail` is the end of the file, and must include the footer and the trailer.
 
     Raises:
         CorruptDataError: The footer is damaged or belongs to another file.
@@ -216,24 +231,27 @@ class _Reader:
 
 
 def _parse(identity: str, reader: _Reader) -> Footer:
+    """Parses a footer's fields. `identity` is only for errors; the result has the stored identity."""
     version, count = reader.fixed(_HEAD)
     if version != _VERSION:
         raise PreconditionError(
             f"WAL file {identity} has format {version}; upgrade the storage service",
             reason=ErrorReason.SCHEMA_MISMATCH,
         )
-    named, key_id, algorithm = (reader.prefixed().decode() for _ in range(3))
+    stored_identity, key_id, algorithm = (reader.prefixed().decode() for _ in range(3))
     key = WrappedKey(key_id=key_id, algorithm=algorithm, data=reader.prefixed())
     sections = []
-    data, position, at = reader.data, 0, reader.at
+    data, position, cursor = reader.data, 0, reader.at
     for _ in range(count):
-        topic_id, number, size, crc, length = _SECTION.unpack_from(data, at)
-        at += _SECTION.size + length
-        partition = shared_partition(topic_id, data[at - length : at].decode(), number)
+        topic_id, partition_number, size, crc, topic_length = _SECTION.unpack_from(data, cursor)
+        cursor += _SECTION.size + topic_length
+        partition = shared_partition(
+            topic_id, data[cursor - topic_length : cursor].decode(), partition_number
+        )
         sections.append(_section((partition, position, size, crc)))
         position += size
-    reader.at = at
-    return Footer(identity=named, key=key if key.data else None, sections=sections)
+    reader.at = cursor
+    return Footer(identity=stored_identity, key=key if key.data else None, sections=sections)
 
 
 def _prefixed(data: bytes) -> bytes:

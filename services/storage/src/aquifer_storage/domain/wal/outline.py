@@ -36,10 +36,11 @@ class Outline:
         return _OVERHEAD_BYTES + _SECTION_BYTES * len(self._crcs)
 
     def range_for(self, position: int, size: int) -> slice | None:
-        """The stored bytes that a read needs; None if it should download the whole file.
+        """Returns the range of the stored object that a read needs, or None to download the whole file.
 
-        That is worth it again once half the file was asked for. Readers who take turns, each with its
-        own partition, then cause a few downloads in all instead of one each.
+        A whole download is worthwhile again once reads have asked for half the file since the last
+        one. Readers who take turns, each with its own partition, then cause a few downloads in all
+        instead of one each. An invalid range also gives None.
         """
         end = self._positions[-1]
         if 2 * (self.asked_bytes + size) > end or not 0 <= position < position + size <= end:
@@ -48,7 +49,10 @@ class Outline:
         return slice(self._stored_position(indexes.start), self._stored_position(indexes.stop))
 
     def read(self, position: int, size: int, stored: bytes) -> Buffer | None:
-        """The record bytes, given those of `range_for`; None if a section is damaged."""
+        """Returns the record bytes of a range, or None if a section is damaged.
+
+        `stored` is the part of the object that `range_for` has named for the same range.
+        """
         indexes = self._covering(position, size)
         base, sections = self._stored_position(indexes.start), []
         for index in indexes:

@@ -16,7 +16,9 @@ from aquifer_storage.domain.wal.keys import WalAddress
 async def read_placeholders(
     files: WalFiles, address: WalAddress
 ) -> list[tuple[TopicIdPartition, bytes]]:
-    """Each section's partition and concatenated placeholders; none if the section is corrupt.
+    """Returns each section's partition, with a placeholder for each of its batches, concatenated.
+
+    A corrupt section gets empty bytes.
 
     Raises:
         RemoteResourceNotFoundError: The file does not exist.
@@ -24,6 +26,7 @@ async def read_placeholders(
     """
     footer, corrupt = await files.describe(address, verify=True)
     size = sum(section.size for section in footer.sections)
+    # One corrupt section would fail a read of the whole file, so the others are then read singly.
     whole = None if corrupt else memoryview(await files.read(address, 0, size))
     sections = []
     for section in footer.sections:

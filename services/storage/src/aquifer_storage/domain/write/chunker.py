@@ -95,7 +95,7 @@ class Chunker:
         return chunk
 
     def _extend_partial_batch(self, view: memoryview) -> int:
-        """Extend the partial batch; returns the number of bytes consumed."""
+        """Appends bytes from `view` to the partial batch until it is whole; returns how many."""
         start = 0
         while start < len(view) and (missing := self._missing_bytes()):
             taken = view[start : start + missing]
@@ -124,7 +124,11 @@ class Chunker:
             raise self._corrupt(f"a record batch of {claimed} bytes does not fit into the log")
 
     def _take(self, view: memoryview) -> Iterator[Chunk]:
-        """Add the whole batches at the start of a view, and keep the rest for the next one."""
+        """Adds the whole batches at the start of `view` to chunks, and yields each chunk that fills up.
+
+        An incomplete batch at the end becomes the partial batch, which the next piece continues.
+        """
+        # Adjacent batches are appended to a chunk as one slice, which begins at `run_start`.
         run_start = end = 0
         for header, start, end in self._headers(view):
             chunk = self._chunk_for(header, run_start)
@@ -142,7 +146,10 @@ class Chunker:
         self._check_claimed_size()
 
     def _headers(self, view: memoryview) -> Iterator[tuple[BatchHeader, int, int]]:
-        """Validated batch headers. Creating batch objects would double the cost for small batches."""
+        """Yields each whole batch's header, start and end, after checking its CRC.
+
+        Creating batch objects instead would double the cost for small batches.
+        """
         try:
             for header, start, end in iter_headers(view):
                 check_crc(view[start:end], header)
@@ -151,6 +158,11 @@ class Chunker:
             raise self._corrupt(error.message) from error
 
     def _chunk_for(self, header: BatchHeader, run_start: int) -> Chunk:
+        """Returns the open chunk, after extending its offsets and timestamp with a batch's.
+
+        If no chunk is open, a new one starts at `run_start`, a position in the current piece. The
+        caller appends the batch's bytes.
+        """
         first, last = (
             header[Field.BASE_OFFSET],
             header[Field.BASE_OFFSET] + header[Field.LAST_OFFSET_DELTA],
@@ -168,6 +180,7 @@ class Chunker:
         return chunk
 
     def _check_offsets(self, first: int, last: int) -> None:
+        """Raises unless a batch's offsets are within the segment and follow the previous batch's."""
         if first < self._metadata.start_offset or last > self._metadata.end_offset:
             raise InvalidRequestError(
                 f"segment {self._metadata.segment_id.id} declares offsets"

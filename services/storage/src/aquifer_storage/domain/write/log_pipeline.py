@@ -42,12 +42,15 @@ class _EncodedChunk:
 
 
 class LogPipeline:
-    """Copies one log.
+    """Copies one log: splits it into chunks, encodes (compresses and encrypts) them, uploads them.
 
-    While one chunk is encoded, the next is received and the previous is written to the upload buffers. Of the
-    up to two chunks outside the buffers, one is covered by the copy's own hold and the other is reserved from
-    the budget; without that reservation the steps run sequentially. Bytes are received only while the upload
-    has buffer space, so copies waiting for budget hold almost no memory.
+    While one chunk is encoded, the next is received and the previous is written to the upload
+    buffers. So up to two chunks are in memory outside the buffers. The memory that the copy already
+    holds covers one, and the other is reserved from the budget. Without that reservation the steps
+    run sequentially.
+
+    Bytes are received only while the upload has buffer space, so copies that wait for budget hold
+    almost no memory. For the same reason, `del` frees each chunk before the next wait.
     """
 
     def __init__(
@@ -68,49 +71,54 @@ class LogPipeline:
         self._log = CopiedLog()
 
     async def run(self, source: LogSource, upload: LogUpload) -> CopiedLog:
-        """Copy the log and make its object visible.
+        """Uploads the log, makes its object visible, and returns its chunk table, digest and size.
 
         Raises:
-            CorruptRecordError: the log is not a sequence of complete, valid batches with increasing
+            CorruptRecordError: The log is not a sequence of complete, valid batches with increasing
                 offsets.
-            InvalidRequestError: its size is not the announced one.
+            InvalidRequestError: The log's size differs from the one in the segment's metadata.
         """
         try:
             async with aclosing(self._encoded(source, upload)) as encoded:
-                async for done in encoded:
-                    self._log.chunks.append(self._entry(done, upload.stored_bytes))
-                    await upload.append(done.stored.pieces)
-                    del done
+                async for encoded_chunk in encoded:
+                    self._log.chunks.append(self._entry(encoded_chunk, upload.stored_bytes))
+                    await upload.append(encoded_chunk.stored.pieces)
+                    del encoded_chunk
         finally:
             self._budget.give_back(self._ahead_bytes)
         self._log.sha256 = self._digest.hexdigest()
+        # The log's digest is also the object's only if nothing was compressed or encrypted.
         await upload.complete(self._log.sha256 if self._transform.is_identity else None)
         self._log.stored_bytes = upload.stored_bytes
         return self._log
 
     async def _encoded(self, source: LogSource, upload: LogUpload) -> AsyncGenerator[_EncodedChunk]:
-        """Yield encoded chunks; one is encoded ahead if the budget allows it."""
-        running: asyncio.Task[_EncodedChunk] | None = None
+        """Yields the encoded chunks in order.
+
+        If the budget allows it, the next chunk is being encoded while the caller handles the last
+        one.
+        """
+        encoding: asyncio.Task[_EncodedChunk] | None = None
         number = 0
         try:
             async with aclosing(self._chunks(source, upload)) as chunks:
                 async for chunk in chunks:
-                    done = None if running is None else await running
-                    running = asyncio.create_task(self._encode(number, chunk))
+                    previous = None if encoding is None else await encoding
+                    encoding = asyncio.create_task(self._encode(number, chunk))
                     del chunk
                     number += 1
-                    if done is not None:
-                        yield done
-                        del done
+                    if previous is not None:
+                        yield previous
+                        del previous
                     if not self._may_work_ahead():
-                        yield await running
-                        running = None
-            if running is not None:
-                yield await running
+                        yield await encoding
+                        encoding = None
+            if encoding is not None:
+                yield await encoding
         finally:
-            if running is not None:
-                running.cancel()
-                await asyncio.wait([running])
+            if encoding is not None:
+                encoding.cancel()
+                await asyncio.wait([encoding])
 
     def _may_work_ahead(self) -> bool:
         if not self._ahead_bytes and self._budget.try_reserve(self._chunk_size_bytes):
@@ -118,6 +126,11 @@ class LogPipeline:
         return bool(self._ahead_bytes)
 
     async def _chunks(self, source: LogSource, upload: LogUpload) -> AsyncGenerator[Chunk]:
+        """Receives the log and yields its chunks, waiting for upload buffer space before each piece.
+
+        Raises:
+            InvalidRequestError: The log's size differs from the one in the segment's metadata.
+        """
         chunker = Chunker(self._metadata, self._chunk_size_bytes)
         announced = self._metadata.segment_size_bytes
         received = 0
@@ -156,8 +169,9 @@ class LogPipeline:
         stored = self._transform.encode(number, chunk)
         return stored, _crc32c(stored.pieces)
 
-    def _entry(self, done: _EncodedChunk, position: int) -> RemoteLogIndexEntry:
-        chunk, stored = done.chunk, done.stored
+    def _entry(self, encoded: _EncodedChunk, position: int) -> RemoteLogIndexEntry:
+        """Returns the chunk table's entry for a chunk that is stored at `position` of the object."""
+        chunk, stored = encoded.chunk, encoded.stored
         return RemoteLogIndexEntry(
             first_offset=chunk.first_offset,
             last_offset=chunk.last_offset,
@@ -168,7 +182,7 @@ class LogPipeline:
                 segment_id=self._metadata.segment_id.id,
                 position=position,
                 stored_length_bytes=sum(len(piece) for piece in stored.pieces),
-                crc32c=done.crc32c,
+                crc32c=encoded.crc32c,
                 is_compressed=stored.is_compressed,
                 is_encrypted=stored.is_encrypted,
             ),
