@@ -77,10 +77,10 @@ from aquifer_manager.settings import ENV_PREFIX, ManagerSettings, RoleSettings
 
 logger = structlog.get_logger(__name__)
 
-_BEFORE_PAUSES_AGE = 0.8
+_PAUSES_REFRESH_SHARE = 0.8
 _MAX_MANIFEST_BACKOFF_S = 4.0
 """After an outage, a lost database would take its last changes with it until the next manifest is written."""
-_WATCH = "/aquifer.manager.v1.RemoteLogManagerService/WatchPartitions"
+_WATCH_METHOD = "/aquifer.manager.v1.RemoteLogManagerService/WatchPartitions"
 
 
 async def serve(settings: ManagerSettings) -> None:
@@ -150,6 +150,9 @@ class Manager:
         return self._remote_indexes.behind
 
     async def _start(self, stack: AsyncExitStack) -> None:
+        # This builds all components, starts their background loops, and finally starts the server.
+        # `stack` closes them in reverse order. The cluster manifest, WAL deletion, audits and links
+        # run only with Aquifer's own metadata and storage services.
         settings = self._settings
         roles = {"STORAGE": self._storage, "METADATA": self._metadata}
         _require_endpoints(settings, [name for name, given in roles.items() if given is None])
@@ -166,8 +169,8 @@ class Manager:
             copy_stall_timeout_s=settings.copy_stall_timeout_ms / 1000,
         )
         stack.push_async_callback(brokers.close)
-        batched = BatchedBrokers(brokers, clock=clock)
-        stack.push_async_callback(batched.close)
+        batched_brokers = BatchedBrokers(brokers, clock=clock)
+        stack.push_async_callback(batched_brokers.close)
         capabilities = MetadataCapabilities.of(metadata)
         indexes = await stack.enter_async_context(
             DiskIndexCache(
@@ -192,12 +195,13 @@ class Manager:
         )
         failures = DeletionFailures(storage, await _failure_topic(settings, stack), clock=clock)
         channels = self._service_channels(stack, witness)
+        # `channels` is empty, or has the metadata channel and then the storage channel.
         require_store = StoreGuard(*channels).require if channels else None
         factory = PartsFactory(
             settings,
             storage,
             metadata,
-            batched,
+            batched_brokers,
             failures,
             capabilities=capabilities,
             indexes=remote_indexes,
@@ -221,7 +225,7 @@ class Manager:
             name="manager",
             zone=settings.zone,
             stalls=self._identity.peers.stalls("storage", "metadata"),
-            endless_methods=[_WATCH],
+            endless_methods=[_WATCH_METHOD],
             guard=guard,
         )
         self.server.add(
@@ -237,14 +241,14 @@ class Manager:
             ("partition deletions", parts.deletions.schedule_marked, task_interval_s),
             ("idle tasks", parts.scheduler.sweep, task_interval_s),
             # Refresh before the cached pauses become too stale for runs to start.
-            ("pauses", parts.pauses.refresh, task_interval_s * _BEFORE_PAUSES_AGE),
+            ("pauses", parts.pauses.refresh, task_interval_s * _PAUSES_REFRESH_SHARE),
             ("remote indexes", remote_indexes.update, 1.0),
             ("logs", parts.observer.observe, settings.observe_interval_ms / 1000),
         ):
             await stack.enter_async_context(self._loop(name, body, interval_s))
-        starts = self._loop("log starts", parts.raised_starts.record, task_interval_s)
-        parts.raised_starts.on_pending = starts.wake
-        await stack.enter_async_context(starts)
+        log_start_loop = self._loop("log starts", parts.raised_starts.record, task_interval_s)
+        parts.raised_starts.on_pending = log_start_loop.wake
+        await stack.enter_async_context(log_start_loop)
         if metadata.uses_metadata_topic:
             registered = parts.registry.partitions
             await stack.enter_async_context(
@@ -261,12 +265,14 @@ class Manager:
                 GrpcWalCatalog(metadata_channel),
                 store_of=partial(GrpcWalStore, storage_channel),
                 brokers=parts.registry.brokers,
-                reports=lambda address, led: brokers.logs_at(address).wal_reports(led),
+                reports=lambda address, led_partitions: brokers.logs_at(address).wal_reports(
+                    led_partitions
+                ),
             )
-            late = LateWalFiles(metadata_channel, partial(GrpcWalStore, storage_channel))
+            late_files = LateWalFiles(metadata_channel, partial(GrpcWalStore, storage_channel))
             epochs = EpochCollector(
                 GrpcJournalStore(metadata_channel).epoch_use,
-                late.files_of,
+                late_files.files_of,
                 partial(GrpcJournalMirror, storage_channel),
                 clock=self._clock,
                 scan_interval_s=settings.wal_scan_interval_ms / 1000,
@@ -280,7 +286,7 @@ class Manager:
                     wal.deletions.findings,
                     epochs.deletions.findings,
                     epochs.mirror_deletions.findings,
-                    late.findings,
+                    late_files.findings,
                 ),
             )
             await self._start_wal(stack, wal, epochs)
@@ -311,8 +317,10 @@ class Manager:
         return links
 
     async def _check_clock(self, stack: AsyncExitStack) -> Clock:
-        """Checks the clock against the metadata service's; nothing expires until that has told the
-        time. Other metadata plugins tell none.
+        """Starts checking the clock against the metadata service's, and returns the clock to use.
+
+        Nothing expires until the service has told the time. Other metadata plugins tell no time, so
+        the clock stays unchecked with them.
         """
         if self._metadata or not self._settings.metadata.is_grpc:
             logger.info("clock_check_disabled", requires="the metadata service")
@@ -326,7 +334,11 @@ class Manager:
         return self._clock
 
     def _service_channels(self, stack: AsyncExitStack, witness: DatabaseWitness) -> list[Channel]:
-        """Channels to metadata and storage; none if another plugin replaces either."""
+        """Opens channels to the metadata service and the storage service, in that order.
+
+        Returns none if another plugin replaces either service. `witness` remembers the database's
+        position to notice lost commits, and so applies only to the metadata channel.
+        """
         roles = (self._settings.metadata, self._settings.storage)
         if self._metadata or self._storage or not all(role.is_grpc for role in roles):
             logger.info("cluster_manifest_disabled", requires="the metadata and storage services")
@@ -347,6 +359,7 @@ class Manager:
     async def _start_wal(
         self, stack: AsyncExitStack, wal: WalFileManager, epochs: EpochCollector
     ) -> None:
+        """Starts the loops that delete unneeded WAL files, and adds their service and metrics."""
         self.server.add(add_WalManagerServiceServicer_to_server, WalManagerServicer(wal))
         observe_wal(wal, epochs)
         for name, body, interval_ms in (
@@ -364,6 +377,10 @@ class Manager:
         metadata: Channel,
         others: Sequence[FindingSource],
     ) -> Audits:
+        """Starts the periodic audit of offsets, and adds the service for its reports.
+
+        `others` supply the findings of other components, which the report includes.
+        """
         follower = AuditFollower(surveyor, metadata, self._clock)
         audits = Audits(
             surveyor.survey, FindingsGauge().record, self._clock, others, follower.survey
@@ -377,6 +394,7 @@ class Manager:
     async def _start_manifest_writer(
         self, stack: AsyncExitStack, channels: list[Channel]
     ) -> ManifestWriter:
+        """Starts the loop that writes the cluster manifest. It is written a last time at shutdown."""
         interval_s = self._settings.manifest_interval_ms / 1000
         writer = ManifestWriter(*channels, clock=self._clock, interval_s=interval_s)
         stack.push_async_callback(writer.write_last)
@@ -398,6 +416,7 @@ class Manager:
         remote_indexes: RemoteIndexes,
         pool: ReaderPool,
     ) -> RemoteLogManagerServicer:
+        """Builds the gRPC servicer, with the components for remote fetches and timestamp searches."""
         settings, clock = self._settings, self._clock
         finder = SegmentFinder(metadata, remote_indexes, clock=clock, telemetry=self._telemetry)
         fetches = FetchService(
@@ -435,7 +454,10 @@ class Manager:
 
 
 def _require_endpoints(settings: ManagerSettings, roles: list[str]) -> None:
-    """Raises `InvalidConfigurationError` with the variables of those roles that have no address."""
+    """Raises `InvalidConfigurationError` if a gRPC plugin among `roles` has no address.
+
+    A role is "STORAGE" or "METADATA". The error names the environment variables to set.
+    """
     missing = []
     for name in roles:
         role: RoleSettings = getattr(settings, name.lower())
@@ -454,45 +476,52 @@ def _service_config(role: RoleSettings) -> RemoteRoleConfig:
 
 
 async def _storage(settings: ManagerSettings, stack: AsyncExitStack) -> RemoteStorageManager:
+    """Creates and configures the storage plugin that the settings name. `stack` closes it."""
     key = "remote.log.storage.manager.class.name"
-    role: RemoteStorageManager = create_plugin(
+    plugin: RemoteStorageManager = create_plugin(
         settings.storage.class_name, RemoteStorageManager, key
     )
-    await role.configure(settings.storage.configs())
-    stack.push_async_callback(role.close)
-    return role
+    await plugin.configure(settings.storage.configs())
+    stack.push_async_callback(plugin.close)
+    return plugin
 
 
 async def _metadata(settings: ManagerSettings, stack: AsyncExitStack) -> RemoteLogMetadataManager:
+    """Creates and configures the metadata plugin that the settings name. `stack` closes it."""
     key = "remote.log.metadata.manager.class.name"
-    role: RemoteLogMetadataManager = create_plugin(
+    plugin: RemoteLogMetadataManager = create_plugin(
         settings.metadata.class_name, RemoteLogMetadataManager, key
     )
     configs = settings.metadata.configs()
-    if role.uses_metadata_topic:
+    if plugin.uses_metadata_topic:
         settings.data_dir.mkdir(parents=True, exist_ok=True)
         configs.setdefault("log.dir", str(settings.data_dir))
-    await role.configure(configs)
-    stack.push_async_callback(role.close)
-    return role
+    await plugin.configure(configs)
+    stack.push_async_callback(plugin.close)
+    return plugin
 
 
 async def _link_history(
     settings: ManagerSettings, stack: AsyncExitStack
 ) -> tuple[RemoteLogMetadataManager, RemoteStorageManager] | None:
-    """Connects to another cluster's services, with no more rights than its read replicas have."""
+    """Connects to the services that hold the tiered segments of a link's source cluster.
+
+    The connections have no more rights than that cluster's read replicas. Returns None if no such
+    services are configured.
+    """
     if not settings.link_source_metadata.endpoints:
         return None
-    theirs = settings.model_copy(
+    source_settings = settings.model_copy(
         update={"metadata": settings.link_source_metadata, "storage": settings.link_source_storage}
     )
     with ClusterIdentity(as_read_replica=True, zone=settings.zone).presented():
-        return await _metadata(theirs, stack), await _storage(theirs, stack)
+        return await _metadata(source_settings, stack), await _storage(source_settings, stack)
 
 
 async def _failure_topic(
     settings: ManagerSettings, stack: AsyncExitStack
 ) -> KafkaFailureTopic | None:
+    """Opens the Kafka topic to which failed deletions are published; None if none is configured."""
     servers = settings.deletion_failure_bootstrap_servers
     if servers is None:
         return None

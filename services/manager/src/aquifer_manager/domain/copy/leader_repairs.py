@@ -78,9 +78,9 @@ class LeaderRepairs:
             self.on_changed(tip)
 
     async def discard(self, segment: RemoteLogSegmentMetadata, leader_epoch: int) -> None:
-        """Deletes a remote segment that the leader's own copy replaces. It implements `DiscardSegment`.
+        """Deletes a remote segment whose offsets the leader has seen in other segments.
 
-        It succeeds if the segment is already gone.
+        It implements `DiscardSegment`, and succeeds if the segment is already gone.
         """
         broker_id = self._leader(segment.topic_id_partition, leader_epoch).broker_id
         # Expiration may have completed an earlier attempt.

@@ -1,9 +1,13 @@
-"""Finds remote segments in metadata, falling back to the local remote index.
+"""Finds remote segments in metadata, or in the *local index* of them on this manager's disk.
 
-Leader epoch and offset identify the records, a deleted segment is simply missing from the store, and `RemoteIndexes`
-drops the entries of replaced ones. The index only lacks data past its end. Sequential read plans therefore use it when
-everything past its end is local. Other lookups use metadata, and the index only while metadata is
-unavailable.
+The index is safe to use: a leader epoch and an offset identify the records, a deleted segment is
+simply missing from the store, and `RemoteIndexes` drops the entries of replaced segments. It can
+only lack data past its end. A *run*, the consecutive segments for a sequential reader, therefore
+comes from the index when everything past its end is on the broker's disk. Other lookups use
+metadata, and the index only while metadata is unavailable.
+
+A lookup has two forms: `ask_metadata`, and `search_index`, which raises `_NotIndexedError` if the
+index cannot answer.
 """
 
 import asyncio
@@ -53,7 +57,7 @@ class SegmentFinder:
         self._clock = clock
         self._telemetry = telemetry
         self._metadata_wait_s = metadata_wait_s
-        self._down_until_s = float("-inf")
+        self._metadata_down_until_s = float("-inf")
 
     async def at(
         self,
@@ -64,7 +68,7 @@ class SegmentFinder:
         local_log_start_offset: int | None = None,
         only_metadata: bool = False,
     ) -> RemoteLogSegmentMetadata | None:
-        """The finished segment that holds an offset for a leader epoch; None when there is none now.
+        """Returns the finished segment that holds an offset for a leader epoch, or None.
 
         Args:
             leader_epoch: the offset's epoch in the caller's lineage.
@@ -72,10 +76,10 @@ class SegmentFinder:
             only_metadata: skip the index, because an earlier result was stale.
         """
 
-        def ask() -> Awaitable[RemoteLogSegmentMetadata | None]:
+        def ask_metadata() -> Awaitable[RemoteLogSegmentMetadata | None]:
             return self._metadata.remote_log_segment_metadata(tip, leader_epoch, offset)
 
-        def look(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
+        def search_index(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
             covered = index.find_by_offset(offset)
             is_local = local_log_start_offset is not None and offset >= local_log_start_offset
             if covered is None and is_local:
@@ -87,31 +91,33 @@ class SegmentFinder:
 
         if only_metadata:
             self._indexes.mark_stale(tip, offset)
-            return await ask()
-        return await self._answer(tip, ask, look)
+            return await ask_metadata()
+        return await self._answer(tip, ask_metadata, search_index)
 
     async def run(self, request: FetchRequest) -> SegmentRun | None:
-        """Finds a reader's next segments in the local index, or else in metadata.
+        """Finds a sequential reader's next segments in the local index, or else in metadata.
 
-        Nothing is cached, because the absence of a transaction index can go stale; see `AbortedTransactions`.
+        Nothing is cached, because the absence of a transaction index can go stale; see
+        `AbortedTransactions`.
 
         Returns:
-            None if metadata does not respond, and the index may still serve single reads.
+            None if metadata does not respond but the index has entries. The caller can then plan a
+                single read from the index.
         """
         if (run := await self._indexed_run(request)) is not None:
             return run
         tip = request.topic_id_partition
 
-        def ask() -> Awaitable[SegmentRun]:
+        def ask_metadata() -> Awaitable[SegmentRun]:
             return self._metadata.segment_run(
                 tip, request.leader_epoch, request.fetch_offset, request.reach_bytes
             )
 
-        def look(index: RemoteIndex) -> None:
+        def search_index(index: RemoteIndex) -> None:
             if index.start_offset is None:
                 raise _NotIndexedError
 
-        return await self._answer(tip, ask, look)
+        return await self._answer(tip, ask_metadata, search_index)
 
     async def _indexed_run(self, request: FetchRequest) -> SegmentRun | None:
         """Finds a run in the local index; None if metadata must be queried."""
@@ -135,20 +141,22 @@ class SegmentFinder:
         *,
         local_log_start_offset: int,
     ) -> RemoteLogSegmentMetadata | None:
-        """The first finished segment of a lineage with records at or after a timestamp and an
-        offset; None when none is remote.
+        """Returns the lineage's first finished segment that reaches `timestamp_ms` and `min_offset`.
+
+        Returns None if no remote segment has such records. `lineage` maps leader epochs to their
+        start offsets.
         """
 
-        def ask() -> Awaitable[RemoteLogSegmentMetadata | None]:
+        def ask_metadata() -> Awaitable[RemoteLogSegmentMetadata | None]:
             return self._metadata.find_segment_for_timestamp(tip, lineage, timestamp_ms, min_offset)
 
-        def look(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
+        def search_index(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
             entries = [LeaderEpochEntry(*entry) for entry in lineage.items()]
             _check_covers(index, entries, min_offset)
             covered = index.find_by_timestamp(timestamp_ms, min_offset)
             return _whole_segment(index, covered, local_log_start_offset)
 
-        return await self._answer(tip, ask, look)
+        return await self._answer(tip, ask_metadata, search_index)
 
     async def next_with_transactions(
         self,
@@ -158,22 +166,28 @@ class SegmentFinder:
         *,
         local_log_start_offset: int | None,
     ) -> RemoteLogSegmentMetadata | None:
-        """The first finished segment of a lineage at or after an offset that may have aborted
-        transactions; None when none has.
+        """Returns the lineage's first finished segment from `offset` on that may have aborted transactions.
+
+        Returns None if there is none.
         """
 
-        def look(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
+        def search_index(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
             _check_covers(index, lineage, offset)
             return _whole_segment(
                 index, index.next_with_transactions(offset), local_log_start_offset
             )
 
-        return await self._answer(tip, lambda: self._with_transactions(tip, lineage, offset), look)
+        return await self._answer(
+            tip,
+            lambda: self._next_with_transactions_in_metadata(tip, lineage, offset),
+            search_index,
+        )
 
-    async def _with_transactions(
+    async def _next_with_transactions_in_metadata(
         self, tip: TopicIdPartition, lineage: Sequence[LeaderEpochEntry], offset: int
     ) -> RemoteLogSegmentMetadata | None:
         """Asks metadata for the next segment with a transaction index, epoch by epoch from that of the offset."""
+        # An epoch ends where the next one starts, so the last epoch has no entry here.
         ends = [entry.start_offset for entry in lineage[1:]]
         for number, entry in enumerate(lineage):
             if number < len(ends) and ends[number] <= offset:
@@ -189,35 +203,38 @@ class SegmentFinder:
     async def _answer[T](
         self,
         tip: TopicIdPartition,
-        ask: Callable[[], Awaitable[T]],
-        look: Callable[[RemoteIndex], T],
+        ask_metadata: Callable[[], Awaitable[T]],
+        search_index: Callable[[RemoteIndex], T],
     ) -> T:
-        """Queries metadata, falling back to the index.
+        """Answers a lookup from metadata, or from the index if metadata fails or is slow.
+
+        After such a failure, the index is tried first for `_ASK_AGAIN_S`.
 
         Raises:
-            UnavailableError, DeadlineExceededError: neither source is available.
+            UnavailableError, DeadlineExceededError: Neither source is available.
         """
         if not self._indexes.has(tip):
-            return await ask()
-        if self._clock.monotonic_s() < self._down_until_s:
+            return await ask_metadata()
+        if self._clock.monotonic_s() < self._metadata_down_until_s:
             try:
-                return await self._look(tip, look)
+                return await self._search_index(tip, search_index)
             except _NotIndexedError:
-                return await ask()
+                return await ask_metadata()
         try:
             async with asyncio.timeout(self._metadata_wait_s):
-                return await ask()
+                return await ask_metadata()
         except (TimeoutError, *RETRIABLE) as error:
-            self._down_until_s = self._clock.monotonic_s() + _ASK_AGAIN_S
+            self._metadata_down_until_s = self._clock.monotonic_s() + _ASK_AGAIN_S
             try:
-                return await self._look(tip, look)
+                return await self._search_index(tip, search_index)
             except _NotIndexedError:
                 if isinstance(error, RETRIABLE):
                     raise error from None
         # Metadata was only slow, and there is no other source.
-        return await ask()
+        return await ask_metadata()
 
-    async def _look[T](self, tip: TopicIdPartition, look: Callable[[RemoteIndex], T]) -> T:
+    async def _search_index[T](self, tip: TopicIdPartition, look: Callable[[RemoteIndex], T]) -> T:
+        # The list tells an answer of None from the None of an unreadable index.
         answers = await self._indexes.read(tip, lambda index: [look(index)])
         if not answers:
             raise _NotIndexedError
@@ -260,6 +277,12 @@ def _check_covers(index: RemoteIndex, lineage: Sequence[LeaderEpochEntry], offse
 def _whole_segment(
     index: RemoteIndex, covered: CoveredSegment | None, local_log_start_offset: int | None
 ) -> RemoteLogSegmentMetadata | None:
+    """Returns the segment that a search of the index has found, or None if there is certainly none.
+
+    Raises:
+        _NotIndexedError: The index serves only part of that segment, or it has found nothing but
+            may end before the local log starts.
+    """
     if covered is not None and covered.is_whole:
         return covered.metadata
     if (

@@ -47,9 +47,10 @@ class SegmentLookup:
         local_log_start_offset: int | None = None,
         fresh: bool = False,
     ) -> RemoteLogSegmentMetadata | None:
-        """Finds a segment with `SegmentFinder.at`, and caches it.
+        """Returns the finished segment that holds an offset for a leader epoch, or None, using the cache.
 
-        `fresh` bypasses both the cache and the local index.
+        `fresh` bypasses both the cache and the local index. Offsets from `local_log_start_offset`
+        on need not be remote.
         """
         if not fresh and (known := self._remembered(tip, leader_epoch, offset)) is not None:
             return known
@@ -69,7 +70,7 @@ class SegmentLookup:
     async def hint(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """Like `find`, but also caches misses, since read-ahead tolerates stale results."""
+        """Finds a segment for read-ahead. It also caches misses, since read-ahead tolerates stale results."""
         key = (tip, leader_epoch, offset)
         if self._clock.monotonic_s() < self._absent_until_s.get(key, 0.0):
             return None
@@ -88,6 +89,7 @@ class SegmentLookup:
         return None
 
     def _forget(self, tip: TopicIdPartition, leader_epoch: int, offset: int) -> None:
+        """Removes the cached segments of a leader epoch that hold `offset`."""
         kept = [
             cached
             for cached in self._found.get((tip, leader_epoch), ())
@@ -101,12 +103,13 @@ class SegmentLookup:
     def _remember(
         self, tip: TopicIdPartition, leader_epoch: int, segment: RemoteLogSegmentMetadata
     ) -> None:
+        """Caches a segment for its offsets in a leader epoch, along with the most recent other ones."""
         bounds = segment.epoch_ranges().get(leader_epoch)
         if bounds is None:
             return
         new = _Found(segment, *bounds, until_s=self._clock.monotonic_s() + self._ttl_s)
         key = (tip, leader_epoch)
-        # Keep an entry per reader position; drop older overlapping ones.
+        # Readers at different positions each need an entry, so only overlapping ones are replaced.
         others = [
             cached
             for cached in self._found.get(key, ())

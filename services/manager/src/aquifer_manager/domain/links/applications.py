@@ -1,4 +1,8 @@
-"""Finds the topics that the clients of some topics also need, and that a promotion would leave behind."""
+"""Finds the topics that a promotion would leave behind although the moved clients need them.
+
+A link copies topics from a source cluster. The `chosen` topics are those that are about to be
+promoted, which moves their clients to this cluster.
+"""
 
 import re
 from collections import defaultdict
@@ -8,8 +12,8 @@ from typing import Final
 
 _STREAMS_TOPIC: Final = re.compile(r"-(changelog|repartition|(?i:subscription)-.*topic)$")
 _CONNECT_TOPIC: Final = re.compile(r"(.+)[-_.](offset|config|status)(e?s)?")
-_CONNECT_TOPICS: Final = 3
-_SINK_GROUP: Final = "connect-"
+_TOPICS_PER_CONNECT_CLUSTER: Final = 3
+_SINK_GROUP_PREFIX: Final = "connect-"
 
 
 @dataclass(slots=True, kw_only=True)
@@ -41,7 +45,11 @@ class Usage:
         return {group for group, topics in self.read.items() if not chosen.isdisjoint(topics)}
 
     def application(self, topic: str) -> str | None:
-        """The Streams application whose internal topic this is. Its id is its group's, and starts the name."""
+        """Returns the id of the Streams application that has this internal topic, or None.
+
+        An application's id is also its group's id, and its topics' names start with that id and a
+        dash.
+        """
         if not _STREAMS_TOPIC.search(topic):
             return None
         starts = (topic[:end] for end in range(len(topic) - 1, 0, -1) if topic[end] == "-")
@@ -52,22 +60,29 @@ class Usage:
         return [topics for topics in self._connect_topics() if not chosen.isdisjoint(topics)]
 
     def _connect_topics(self) -> list[set[str]]:
+        """Returns the internal topics of each Kafka Connect cluster, as far as their names show.
+
+        They are the offset, config and status topics with a common stem. The stem must contain
+        "connect", or else all three must exist.
+        """
         by_stem = defaultdict(set)
         for match in filter(None, map(_CONNECT_TOPIC.fullmatch, self.topics)):
             by_stem[match[1]].add(match[0])
         return [
             names
             for stem, names in by_stem.items()
-            if "connect" in stem or len(names) >= _CONNECT_TOPICS
+            if "connect" in stem or len(names) >= _TOPICS_PER_CONNECT_CLUSTER
         ]
 
     def _uses(self, chosen: Set[str]) -> Iterator[tuple[str, str]]:
+        """Yields each topic that a client of the `chosen` topics uses, with a description of the client."""
         groups = self.readers(chosen) | set(filter(None, map(self.application, chosen)))
         for topic in self.topics:
             if (application := self.application(topic)) in groups:
                 yield topic, f"the Streams application {application}"
         clusters = self.connect_clusters(chosen)
-        if not clusters and any(group.startswith(_SINK_GROUP) for group in groups):
+        # A sink connector's group does not show its Connect cluster, so all clusters count.
+        if not clusters and any(group.startswith(_SINK_GROUP_PREFIX) for group in groups):
             clusters = self._connect_topics()
         yield from ((topic, "Kafka Connect") for topics in clusters for topic in topics)
         for group in sorted(groups):

@@ -1,4 +1,8 @@
-"""The items that hold up a promotion, each with its remedy."""
+"""The checklist items that hold up the promotion of a link's topics, each with its remedy.
+
+A link copies topics from its *source* cluster to this cluster ("here"), and a promotion makes the
+copies writable. The operator can override an *acceptable* item with `--accept`.
+"""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Self
@@ -16,8 +20,8 @@ from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.config.withholding import IS_PROTECTED, WITHHELD_REMEDY, withheld_text
 from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
 
-_OF_A_KIND: Final = 10
-_MAX_PATTERN: Final = 500
+_MAX_ITEMS_PER_KIND: Final = 10
+_MAX_PATTERN_CHARS: Final = 500
 
 
 class Item(NamedTuple):
@@ -64,9 +68,10 @@ def later_start(topic: str, number: int, copy: SourceRange, source_start: int) -
 
 
 def lost_here(topic: str, number: int, copy: SourceRange, source_start: int) -> Item | None:
-    """The item for a copy that has lost offsets which the source still has.
+    """Returns an item if partition `number` of a copy has lost offsets that the source still has.
 
-    An accepted gap counts too. Accepting it lets consumers go on, and does not give up the source's records.
+    A gap that the operator has accepted counts too. Accepting it lets consumers go on, and does not
+    give up the source's records.
     """
     for gap in copy.gaps:
         if lost := range(max(gap.start_offset, source_start), gap.end_offset):
@@ -123,20 +128,33 @@ def committing_groups(groups: Collection[str]) -> list[Item]:
 def needed_topics(
     link: str, pattern: str, patterns: LinkPatterns, needed: Mapping[str, str]
 ) -> list[Item]:
-    """The items for topics that would stay behind, each of which is given with a moved client that uses it."""
+    """Returns the items for topics that would stay behind although a moved client uses them.
+
+    The remedy is to promote such a topic too or, if the link does not copy it, to widen the link.
+
+    Args:
+        link: The link's name.
+        pattern: The text of the link's topic pattern.
+        patterns: The link's compiled patterns.
+        needed: For each such topic, a description of one client that uses it.
+    """
     by_client: dict[tuple[str, bool], list[str]] = {}
     for topic, client in needed.items():
         by_client.setdefault((client, patterns.has_topic(topic)), []).append(topic)
-    added = sorted(topic.replace(".", r"\.") for topic in needed if not patterns.has_topic(topic))
-    wider = "|".join([pattern, *added])
-    options = f"--topics {shell_word(wider) if len(wider) < _MAX_PATTERN else 'PATTERN'}"
+    unlinked_names = sorted(
+        topic.replace(".", r"\.") for topic in needed if not patterns.has_topic(topic)
+    )
+    wider_pattern = "|".join([pattern, *unlinked_names])
+    options = f"--topics {shell_word(wider_pattern) if len(wider_pattern) < _MAX_PATTERN_CHARS else 'PATTERN'}"
     if any(map(patterns.excludes, needed)):
         options += " --exclude PATTERN"
-    add = f"add them with `aquifer link alter {shell_arguments(link, options=options)}`"
+    widen_remedy = f"add them with `aquifer link alter {shell_arguments(link, options=options)}`"
     items = []
     for (client, is_linked), topics in by_client.items():
         what = f"{shortened(client, 200)} also uses these topics, which would stay behind"
-        items += _items(Check.TOPICS, what, topics, "promote them too" if is_linked else add)
+        items += _items(
+            Check.TOPICS, what, topics, "promote them too" if is_linked else widen_remedy
+        )
     return items
 
 
@@ -158,25 +176,34 @@ def setting_items(
     streams: Collection[str],
     unwritable: Collection[str],
 ) -> list[Item]:
-    """The items for stricter settings of the brokers here, for group configs that differ, for
-    groups of the type `streams`, and for topics that nobody may write to.
+    """Returns the items for settings of this cluster that would break the moved clients.
+
+    Args:
+        of_brokers: Texts on the broker settings that are stricter here.
+        of_groups: The group configs that differ here.
+        streams: The groups of the type `streams`, which this cluster lacks.
+        unwritable: The topics that an ACL here lets nobody write to.
     """
-    alter = "set them here with `kafka-configs.sh --alter --group GROUP --add-config KEY=VALUE`"
-    protocol = "these applications use group.protocol=streams, which this cluster lacks"
-    classic = "start them here with group.protocol=classic, and promote with --accept configs"
-    denied = "an ACL here denies everyone to write to"
-    lift = (
+    group_remedy = (
+        "set them here with `kafka-configs.sh --alter --group GROUP --add-config KEY=VALUE`"
+    )
+    streams_text = "these applications use group.protocol=streams, which this cluster lacks"
+    streams_remedy = (
+        "start them here with group.protocol=classic, and promote with --accept configs"
+    )
+    acl_text_start = "an ACL here denies everyone to write to"
+    acl_remedy = (
         "promote with --accept acls, and unless they are to stay read-only, then remove it here "
         "with `aquifer acls delete`"
     )
     return [
-        *(Item(Check.ACLS, text, lift) for text in named(denied, unwritable)),
+        *(Item(Check.ACLS, text, acl_remedy) for text in named(acl_text_start, unwritable)),
         *(
             _acceptable(Check.SETTINGS, text, "change it on the brokers here")
             for text in of_brokers
         ),
-        *_items(Check.CONFIGS, "these group configs differ here", of_groups, alter),
-        *(Item(Check.CONFIGS, text, classic) for text in named(protocol, streams)),
+        *_items(Check.CONFIGS, "these group configs differ here", of_groups, group_remedy),
+        *(Item(Check.CONFIGS, text, streams_remedy) for text in named(streams_text, streams)),
     ]
 
 
@@ -188,7 +215,10 @@ def running_producers(partitions: Collection[str]) -> list[Item]:
 
 
 def withheld_acls(link: str, first: Sequence[Acl], count: int) -> list[Item]:
-    """The item for the ACLs that the link has not applied, for the sake of other topics."""
+    """Returns an item for the ACLs that the link has not applied, because they affect other topics.
+
+    `count` is the number of such ACLs, and `first` are the ones to name.
+    """
     if not count:
         return []
     more = f", and {count - len(first):,} more" if count > len(first) else ""
@@ -246,19 +276,23 @@ def shortlist(items: Iterable[Item], accepted: Collection[str] = ()) -> list[Ite
     for item in items:
         if item.kind in by_kind:
             by_kind[item.kind][item] = None
-    found = []
-    for kind, alike in by_kind.items():
+    listed = []
+    for kind, of_kind in by_kind.items():
         # What needs an operator goes first.
-        ordered = sorted(alike, key=lambda item: item.is_passing)
-        found += ordered[:_OF_A_KIND]
-        if rest := ordered[_OF_A_KIND:]:
+        ordered = sorted(of_kind, key=lambda item: item.is_passing)
+        listed += ordered[:_MAX_ITEMS_PER_KIND]
+        if rest := ordered[_MAX_ITEMS_PER_KIND:]:
             text = f"{len(rest):,} more items are of this kind"
-            found.append(Item(kind, text, "see the topics' notes", rest[0].is_passing))
-    return found
+            listed.append(Item(kind, text, "see the topics' notes", rest[0].is_passing))
+    return listed
 
 
 def left_behind(topic: str, copied_ends: Sequence[int], source: Sequence[range]) -> tuple[int, str]:
-    """Counts the offsets that the source has beyond a promoted topic's, and names them in a clause."""
+    """Returns the number of offsets that only the source has, and a clause that names them.
+
+    For each partition of a promoted topic, `copied_ends` has the end of the copied offsets, and
+    `source` has the source's offsets. Nothing was copied of a partition beyond `copied_ends`.
+    """
     ends = [*copied_ends, *[0] * (len(source) - len(copied_ends))]
     missing = {
         number: range(end, offsets.stop)
@@ -266,6 +300,7 @@ def left_behind(topic: str, copied_ends: Sequence[int], source: Sequence[range])
         if offsets.stop > end
     }
     texts = [f"{offsets_text(offsets)} of {topic}-{number}" for number, offsets in missing.items()]
+    # `named` returns "offsets: ..." or nothing, and the clause has no colon.
     return sum(map(len, missing.values())), "".join(named("offsets", texts)).replace(":", "", 1)
 
 

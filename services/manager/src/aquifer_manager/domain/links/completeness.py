@@ -19,12 +19,15 @@ class Completeness:
         self._marks: list[tuple[int, int]] = []
 
     def saw(self, end_offset: int, at_ms: int) -> None:
-        """Takes the end of the source's log, open transactions included, as it was at a time or later."""
+        """Records where the source's log ended at `at_ms` or later, open transactions included.
+
+        Once `_MAX_MARKS` ends are waiting for the copy, every second one is dropped.
+        """
         marks = [mark for mark in self._marks if mark[0] < end_offset]
         self._marks = [*(marks[::2] if len(marks) >= _MAX_MARKS else marks), (end_offset, at_ms)]
 
     def reached(self, end_offset: int) -> None:
-        """Takes the end of a copy that is known to have the source's records."""
+        """Advances `complete_ms`, given that the copy has the source's records up to `end_offset`."""
         times_ms = (at_ms for offset, at_ms in self._marks if offset <= end_offset)
         self.complete_ms = max([self.complete_ms, *times_ms])
         self._marks = [mark for mark in self._marks if mark[0] > end_offset]

@@ -21,6 +21,7 @@ REMOTE_MINUTES, REMOTE_BYTES = REMOTE_LIMITS = (
     "remote.log.retention.bytes",
 )
 """A default of these, at a broker or a manager, replaces a topic's own retention."""
+_MS_PER_MINUTE: Final = 60_000
 _RECORD_BYTES: Final = "max.decompressed.message.bytes"
 FOREIGN_DEFAULTS: Final = (*REMOTE_LIMITS, _RECORD_BYTES)
 """The defaults that a source may not know, so that its topics have no value to put in their place."""
@@ -67,20 +68,26 @@ class LinkedConfigs:
 
     @classmethod
     def of(cls, configs: Iterable[SourceConfig]) -> Self:
-        """Chooses among all configs of a topic that have a value."""
+        """Derives a linked topic's configs from all of the source topic's configs that have a value.
+
+        It copies the keys that are set on the topic and known here, except `STORAGE_CONFIGS`. For
+        the keys that decide which records are kept or accepted, it copies the source's defaults
+        too.
+        """
         given = list(configs)
         values = {config.key: config.value for config in given}
-        own = {
+        set_on_topic = {
             config.key
             for config in given
             if config.is_own and not config.key.startswith(STORAGE_CONFIGS)
         }
         is_tiered = is_true(values, REMOTE_STORAGE_ENABLE)
-        keys = (own & TOPIC_DEFINITIONS.keys()) | (_EFFECTIVE & values.keys())
+        copied_keys = (set_on_topic & TOPIC_DEFINITIONS.keys()) | (_EFFECTIVE & values.keys())
         return cls(
-            copied={key: values[key] for key in sorted(keys)} | equivalent_configs(values),
-            unknown=tuple(sorted(own - keys)),
+            copied={key: values[key] for key in sorted(copied_keys)} | equivalent_configs(values),
+            unknown=tuple(sorted(set_on_topic - copied_keys)),
             is_tiered=is_tiered,
+            # A key that starts with "aquifer." shows that the source is a broker node.
             reads_at_once=not any(
                 key.startswith("aquifer.") or (_TIERING.search(key) and is_true(values, key))
                 for key in values
@@ -111,12 +118,17 @@ class LinkedConfigs:
         return (self.retention_ms, self.retention_bytes) != (None, None)
 
     def against(self, overridden: Collection[str]) -> dict[str, str]:
-        """Returns the configs with which the topic behaves as at the source, although this cluster
-        has defaults for some keys.
+        """Returns the configs with which the topic behaves here as it does at the source.
+
+        `overridden` are the keys for which this cluster sets a default that the source may not
+        know. Each gets an explicit value that cancels that default: the source's retention (rounded
+        up to minutes, and at least 1), or the built-in limit on a record's size.
         """
         age_ms, size_bytes = self.retention_ms, self.retention_bytes
         limits = {
-            REMOTE_MINUTES: INT_MAX if age_ms is None else min(INT_MAX, -(-age_ms // 60_000)),
+            REMOTE_MINUTES: INT_MAX
+            if age_ms is None
+            else min(INT_MAX, -(-age_ms // _MS_PER_MINUTE)),
             REMOTE_BYTES: LONG_MAX if size_bytes is None else size_bytes,
             _RECORD_BYTES: TOPIC_DEFINITIONS[_RECORD_BYTES].default,
         }
@@ -124,6 +136,7 @@ class LinkedConfigs:
 
     @property
     def _retention(self) -> EffectiveRetention:
+        """The source topic's retention. It is unlimited unless the cleanup policy includes "delete"."""
         numbers = {key: int(text) for key, text in self.copied.items() if text.isdecimal()}
         if "delete" not in self.copied.get("cleanup.policy", ""):
             numbers = {}

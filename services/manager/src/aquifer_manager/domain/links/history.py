@@ -1,4 +1,7 @@
-"""Decides whether a source still has the history of a copy, and where it is known to have no batch."""
+"""Decides whether a link's source cluster still has the history of a copied partition (the copy).
+
+It also decides where the source is known to have no batch.
+"""
 
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 
@@ -28,20 +31,25 @@ def lost_offset(
 
     Args:
         source: The offsets of the source's log.
-        leader_epoch: The present epoch of its leader.
-        epoch_end: Its last epoch up to the copy's, with that epoch's end; None if it was not asked.
-        had_diverged: An earlier comparison has failed. A source that has deleted these offsets can
-            no longer refute that.
+        leader_epoch: The present epoch of the source's leader.
+        epoch_end: The source's answer to OffsetForLeaderEpoch for the copy's last epoch: its
+            highest epoch up to that one, and that epoch's end offset (-1 if unknown). None if it
+            was not asked.
+        had_diverged: An earlier check has found a loss. That result stands if the source has since
+            deleted the copy's last offset.
     """
-    last, has_records = copy.end_offset - 1, copy.start_offset < copy.end_offset
+    last_copied, has_records = copy.end_offset - 1, copy.start_offset < copy.end_offset
     if copy.last_epoch > leader_epoch:
-        return last
+        return last_copied
     if had_diverged and has_records and not is_comparable(copy, source.start):
-        return last
-    end = source.stop
+        return last_copied
+    shared_end = source.stop
     if epoch_end is not None and epoch_end[1] >= 0:
-        end = epoch_end[1] if epoch_end[0] == copy.last_epoch else min(epoch_end[1], last)
-    return end if end <= last else None
+        # If the source lacks the copy's last epoch, it has lost at least the last copied record.
+        shared_end = (
+            epoch_end[1] if epoch_end[0] == copy.last_epoch else min(epoch_end[1], last_copied)
+        )
+    return shared_end if shared_end <= last_copied else None
 
 
 def may_be_emptied(configs: LinkedConfigs) -> bool:

@@ -1,4 +1,7 @@
-"""Turns the source's batches into the next segment of a linked log."""
+"""Turns the batches of a link's source cluster into the next segment of the copied partition.
+
+The batches keep their offsets and their leader epochs.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -38,9 +41,10 @@ class DivergedError(PreconditionError):
 
 @dataclass(slots=True, kw_only=True)
 class CopyEnd:
-    """What a linked log knows at its end, and its last segment stores.
+    """The state at the end of a copied partition, which its last segment stores.
 
     Attributes:
+        offset: The next offset to copy.
         lineage: The source's leader epochs. A gap belongs to the epoch before it.
         transactions: The open transactions, by producer id. No other producer is kept, because this
             cluster may hand out its id too.
@@ -85,13 +89,16 @@ class NextSegment:
         return self._file.size_bytes if self._file else 0
 
     def add(self, data: bytes, until: int) -> bool:
-        """Appends the whole batches in a fetch's response, until the log reaches an offset.
+        """Appends the whole batches in `data`, a fetch's response, until the log reaches offset `until`.
+
+        It skips batches that the log already has. It stops and sets `beyond` at a batch that would
+        exceed the segment's limit of relative offsets or leader epochs.
 
         Returns:
-            Whether compaction has removed a record among them.
+            Whether compaction has removed a record among the batches.
 
         Raises:
-            DivergedError: They do not continue the log.
+            DivergedError: The batches do not continue the log.
             CorruptRecordError: They are malformed, or in a format before version 2.
         """
         is_compacted, position = False, 0
@@ -105,6 +112,7 @@ class NextSegment:
                 if batch.last_offset - self._start > INT_MAX or len(self._epochs) >= _MAX_EPOCHS:
                     self.beyond = batch.base_offset
                     break
+                # Compaction shows as a gap before the batch, or as fewer records than offsets.
                 is_compacted |= batch.base_offset > self.end.offset
                 is_compacted |= batch.record_count <= batch.last_offset_delta
                 self._append(batch)
@@ -124,7 +132,8 @@ class NextSegment:
     def abort_transactions(self, leader_epoch: int, now_ms: int) -> None:
         """Appends a marker for each open transaction.
 
-        The leader epoch is this cluster's, so that the source never seems to continue them.
+        The markers abort them. `leader_epoch` is this cluster's, so that the source's log never
+        seems to continue after the markers.
         """
         for producer in list(self.end.transactions.values()):
             marker = encode_end_txn_batch(
@@ -140,7 +149,7 @@ class NextSegment:
     def finish(
         self, where: TopicIdPartition, now_ms: int
     ) -> tuple[RemoteLogSegmentMetadata, LogSegmentData]:
-        """Returns what to upload, under a new id. The segment must have a batch."""
+        """Returns the segment's metadata, with a new id, and its data. The segment must have a batch."""
         file = self._file
         assert file is not None
         metadata = RemoteLogSegmentMetadata(
@@ -160,6 +169,11 @@ class NextSegment:
         )
 
     def _append(self, batch: RecordBatch) -> None:
+        """Appends a batch, and updates the leader epochs and open transactions.
+
+        The first batch creates the file. Raises `DivergedError` if the offset or leader epoch goes
+        back.
+        """
         base_offset, epoch = batch.base_offset, batch.partition_leader_epoch
         if self._file is None and self._is_first:
             # DeleteRecords can put the log start inside a batch, which is copied whole.
@@ -172,10 +186,11 @@ class NextSegment:
             )
         if self._file is None:
             self._file = SegmentFile(self._start, (), self._scratch, _INDEX_INTERVAL_BYTES)
+            # The previous epoch continues, unless a new one begins at the segment's first offset.
             if base_offset > self._start or epoch <= self._epoch:
-                self._begin(LeaderEpochEntry(self._epoch, self._start))
+                self._begin_epoch(LeaderEpochEntry(self._epoch, self._start))
         if epoch > self._epoch:
-            self._begin(LeaderEpochEntry(epoch, base_offset))
+            self._begin_epoch(LeaderEpochEntry(epoch, base_offset))
         if batch.is_transactional or batch.is_control:
             self._note_transaction(batch, self._file)
         if not batch.is_control:
@@ -183,17 +198,18 @@ class NextSegment:
         self._file.append(batch)
         self.end.offset = batch.next_offset
 
-    def _begin(self, entry: LeaderEpochEntry) -> None:
+    def _begin_epoch(self, entry: LeaderEpochEntry) -> None:
         self._epoch, self._epochs[entry.epoch] = entry.epoch, entry.start_offset
         self.end.lineage.assign(entry.epoch, entry.start_offset)
 
     def _note_transaction(self, batch: RecordBatch, file: SegmentFile) -> None:
-        """Follows the transactions as a replica does.
+        """Updates the open transactions for a transactional batch or a marker, as a replica does.
 
-        A batch that compaction has emptied begins none, because its marker may be gone.
+        An abort marker also adds an entry to the segment's transaction index. A batch that
+        compaction has emptied opens no transaction, because its marker may be gone.
         """
         transactions, producer_id = self.end.transactions, batch.producer_id
-        begun = transactions.get(producer_id)
+        open_transaction = transactions.get(producer_id)
         if not batch.is_control:
             if batch.record_count:
                 transactions[producer_id] = ProducerSnapshotEntry(
@@ -203,21 +219,21 @@ class NextSegment:
                     batch.last_offset,
                     batch.last_offset_delta,
                     batch.max_timestamp_ms,
-                    current_txn_first_offset=begun.current_txn_first_offset
-                    if begun
+                    current_txn_first_offset=open_transaction.current_txn_first_offset
+                    if open_transaction
                     else batch.base_offset,
                 )
-        elif begun is not None:
+        elif open_transaction is not None:
             if (marker := marker_of(batch)) is None:
                 raise DivergedError(
                     "compaction at the source has removed the outcome of the transaction at "
-                    f"offset {begun.current_txn_first_offset}"
+                    f"offset {open_transaction.current_txn_first_offset}"
                 )
             del transactions[producer_id]
             if marker.control_type is ControlRecordType.ABORT:
                 file.aborted[batch.base_offset] = AbortedTransaction(
                     producer_id=producer_id,
-                    first_offset=begun.current_txn_first_offset,
+                    first_offset=open_transaction.current_txn_first_offset,
                     last_offset=batch.base_offset,
                     last_stable_offset=_stable_offset(transactions.values(), batch.next_offset),
                 )
@@ -235,9 +251,11 @@ def has_offset(data: bytes, offset: int) -> bool:
 
 
 def may_be_same_batch(ours: RecordBatch, theirs: RecordBatch) -> bool:
-    """Whether the first batches that the copy and the source return for one offset can be of one history.
+    """Returns False if the copy's and the source's batches for one offset prove different histories.
 
-    Either side may have compacted the batch, or dropped it. A filler stands for batches that are gone.
+    Either side may have compacted the batch or dropped it, so checksums are compared only if both
+    batches are untouched. A filler, a batch without records that stands for dropped batches, proves
+    nothing.
     """
     if is_filler(ours) or is_filler(theirs):
         return True
@@ -245,11 +263,11 @@ def may_be_same_batch(ours: RecordBatch, theirs: RecordBatch) -> bool:
         return True
     if _origin(ours) != _origin(theirs):
         return False
-    is_whole = all(
+    are_untouched = all(
         batch.record_count > batch.last_offset_delta and not batch.has_delete_horizon
         for batch in (ours, theirs)
     )
-    return not is_whole or ours.crc == theirs.crc
+    return not are_untouched or ours.crc == theirs.crc
 
 
 def _origin(batch: RecordBatch) -> tuple[int, ...]:

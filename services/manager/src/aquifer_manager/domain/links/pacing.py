@@ -12,11 +12,10 @@ _MIN_SEGMENT_BYTES: Final = 256 << 10
 
 
 def automatic_delay_ms(busy_partitions: int) -> int:
-    """The time between two segments of a partition at which a link stores about five small ones a
-    second.
+    """Returns the time between two segments of a partition, given how many partitions are behind.
 
-    Each costs requests and rows of history, whatever its size. The longest time is that after which
-    brokers roll a segment.
+    It lets a link store about five small segments a second, because each costs requests and rows of
+    history, whatever its size. The upper limit is the time after which brokers roll a segment.
     """
     return min(_MAX_DELAY_MS, max(_MIN_DELAY_MS, busy_partitions * _MS_PER_SEGMENT))
 

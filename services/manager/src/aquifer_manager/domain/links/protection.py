@@ -10,11 +10,12 @@ _ANONYMOUS: Final = "User:ANONYMOUS"
 
 
 def readable_by_all(acls: Collection[Acl], topics: Iterable[str]) -> dict[str, bool | None]:
-    """Says for each topic whether a client without a login may read it from any host, and no client is denied that.
+    """Returns for each topic whether anonymous clients may read it from any host, with none denied.
 
-    It is None for a topic without an ACL, which Kafka denies unless `allow.everyone.if.no.acl.found` is set.
+    The value is None for a topic without an ACL, which Kafka denies unless
+    `allow.everyone.if.no.acl.found` is set.
     """
-    # A refusal of anybody counts as one of that client.
+    # An ACL that denies any user or host is rewritten to deny the anonymous client.
     widened = (
         acl._replace(principal=_ANONYMOUS, host=WILDCARD)
         if acl.permission_type != Permission.ALLOW
@@ -27,4 +28,7 @@ def readable_by_all(acls: Collection[Acl], topics: Iterable[str]) -> dict[str, b
         name: index.decide(_ANONYMOUS, "", Operation.READ, ResourceType.TOPIC, name)
         for name in topics
     }
-    return {name: one.allowed if one.has_acls else None for name, one in decisions.items()}
+    return {
+        name: decision.allowed if decision.has_acls else None
+        for name, decision in decisions.items()
+    }

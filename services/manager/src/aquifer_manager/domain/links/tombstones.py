@@ -24,7 +24,7 @@ _Write = tuple[bytes, int, bool]
 def may_have_missed(tombstone_ms: int | None, safe_ms: int, now_ms: int) -> bool:
     """Whether the source may have removed a tombstone that the copy needs.
 
-    At `safe_ms` it still had every value that the copy lacks a successor of.
+    At `safe_ms`, the source still had every value for whose key the copy has no later record.
     """
     return tombstone_ms is not None and now_ms - safe_ms >= tombstone_ms
 
@@ -42,7 +42,9 @@ class Comparison:
     def __init__(self, offset: int, began_ms: int) -> None:
         self.began_ms: Final = began_ms
         self.offset = offset
+        # By key digest: the offset of a removed value that no later record has replaced so far.
         self._removed: dict[bytes, int] = {}
+        # By producer id: the writes of a transaction whose marker has not been reached.
         self._undecided: dict[int, list[_Write]] = {}
 
     @property
@@ -58,11 +60,13 @@ class Comparison:
     def compare(
         self, ours: Iterable[RecordBatch], theirs: Iterable[RecordBatch], until: int
     ) -> None:
-        """Takes the batches that each side has from `offset` on, as far as they begin before `until`.
+        """Compares the copy's batches (`ours`) with the source's (`theirs`), and advances `offset`.
 
-        Beyond the copy's end, give the source's for both sides: a successor counts even if it has yet to be copied.
+        It covers the batches from `offset` on that begin before `until`. Beyond the copy's end,
+        pass the source's batches for both sides: a later record of a key counts even if it has yet
+        to be copied.
         """
-        # Compaction keeps the bounds of a batch.
+        # Compaction keeps the bounds of a batch, so the base offset finds its counterpart.
         originals = {batch.base_offset: batch for batch in theirs}
         for batch in ours:
             if batch.base_offset >= until:
@@ -94,6 +98,7 @@ class Comparison:
                 self._apply(_writes(batch, original))
 
     def _apply(self, writes: Iterable[_Write]) -> None:
+        """Lets each write replace its key's earlier removed value, and records it if it is removed too."""
         for key, offset, is_removed in writes:
             if self._removed.get(key, -1) < offset:
                 self._removed.pop(key, None)
@@ -102,6 +107,10 @@ class Comparison:
 
 
 def _writes(batch: RecordBatch, original: RecordBatch | None) -> Iterator[_Write]:
+    """Yields a `_Write` for each keyed record of a copied batch.
+
+    `original` is the source's version of the batch, or None if the source has dropped it.
+    """
     is_whole = original is not None and original.record_count >= batch.record_count
     kept = set() if is_whole or original is None else {one.offset for one in open_batch(original)}
     for record in open_batch(batch):

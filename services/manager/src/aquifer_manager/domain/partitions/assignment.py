@@ -43,7 +43,7 @@ class RegisteredPartition:
     followers: dict[int, int] = field(default_factory=dict)
 
     def tasks(self) -> set[TaskKey]:
-        """The tasks that should exist."""
+        """Returns the tasks that the partition should have, given its config and its brokers' roles."""
         tip, config = self.topic_id_partition, self.config
         if not config.remote_storage_enable:
             return set()

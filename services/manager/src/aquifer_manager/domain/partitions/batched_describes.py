@@ -25,12 +25,13 @@ from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs
 
 _CALLS_AHEAD: Final = 2
 """Maximum cached responses, as a number of full calls."""
+_EVICTIONS_PER_LIFETIME: Final = 4
 
 Expected = Callable[[str], Iterable[LogQuery]]
 
 
 @dataclass(slots=True, kw_only=True)
-class _Ahead:
+class _Prefetched:
     """A response fetched ahead."""
 
     log: LogDescription | None
@@ -38,7 +39,7 @@ class _Ahead:
 
 
 @dataclass(slots=True, kw_only=True)
-class _Asked:
+class _BrokerRequests:
     """Pending requests to one broker.
 
     Attributes:
@@ -51,14 +52,18 @@ class _Asked:
     waiting: list[tuple[LogQuery, asyncio.Future[LogDescription | None]]] = field(
         default_factory=list
     )
-    ahead: dict[TopicIdPartition, dict[LogQuery, _Ahead]] = field(default_factory=dict)
+    ahead: dict[TopicIdPartition, dict[LogQuery, _Prefetched]] = field(default_factory=dict)
     on_the_way: set[TopicIdPartition] = field(default_factory=set)
     sender: asyncio.Task[None] | None = None
     dropped_s: float = float("-inf")
 
 
 class BatchedBrokers:
-    """Wraps `BrokerConnections` to batch single-log describes; other calls pass through."""
+    """Wraps `BrokerConnections` to batch single-log describes; other calls pass through.
+
+    `asked` is the state for one broker: its `waiting` requests, its prefetched results (`ahead`),
+    and the partitions whose prefetch is in flight (`on_the_way`).
+    """
 
     def __init__(
         self, brokers: BrokerConnections, *, clock: Clock, keep_s: float = 1.0, max_logs: int = 500
@@ -68,7 +73,7 @@ class BatchedBrokers:
         self._clock = clock
         self._keep_s = keep_s
         self._max_logs = max_logs
-        self._asked: dict[str, _Asked] = {}
+        self._asked: dict[str, _BrokerRequests] = {}
         self._expected: Expected = lambda _: ()
 
     def expect(self, expected: Expected) -> None:
@@ -88,7 +93,7 @@ class BatchedBrokers:
             asked.ahead.pop(tip, None)
 
     async def forget(self, address: str) -> None:
-        """See `BrokerConnections`. Pending requests fail."""
+        """Fails the pending requests to an address, and closes its connection."""
         await self._end(address)
         await self._brokers.forget(address)
 
@@ -98,6 +103,7 @@ class BatchedBrokers:
             await self._end(address)
 
     async def _end(self, address: str) -> None:
+        """Stops the task that sends to a broker, and fails the requests that wait for it."""
         asked = self._asked.pop(address, None)
         if asked is None or asked.sender is None:
             return
@@ -107,11 +113,17 @@ class BatchedBrokers:
         _fail(asked.waiting, _connection_closed(address))
 
     async def describe(self, address: str, query: LogQuery) -> LogDescription | None:
-        """Return one result, prefetched or batched."""
-        asked = self._asked.setdefault(address, _Asked())
-        known = self._take(asked, query)
-        if known is not None and self._clock.monotonic_s() - known.fetched_s <= self._keep_s:
-            return known.log
+        """Describes one log, from a fresh prefetched result or else in the broker's next batch.
+
+        Returns None if the broker does not host the partition.
+        """
+        asked = self._asked.setdefault(address, _BrokerRequests())
+        prefetched = self._take(asked, query)
+        if (
+            prefetched is not None
+            and self._clock.monotonic_s() - prefetched.fetched_s <= self._keep_s
+        ):
+            return prefetched.log
         answer: asyncio.Future[LogDescription | None] = asyncio.get_running_loop().create_future()
         asked.waiting.append((query, answer))
         if asked.sender is None or asked.sender.done():
@@ -123,7 +135,8 @@ class BatchedBrokers:
             )
         return await answer
 
-    def _take(self, asked: _Asked, query: LogQuery) -> _Ahead | None:
+    def _take(self, asked: _BrokerRequests, query: LogQuery) -> _Prefetched | None:
+        """Removes and returns the prefetched result of a query, or None if there is none."""
         answers = asked.ahead.get(query.topic_id_partition)
         if answers is None:
             return None
@@ -132,7 +145,8 @@ class BatchedBrokers:
             del asked.ahead[query.topic_id_partition]
         return known
 
-    async def _send_all(self, address: str, asked: _Asked) -> None:
+    async def _send_all(self, address: str, asked: _BrokerRequests) -> None:
+        """Sends a broker's waiting requests, one batch at a time, until none is left."""
         try:
             await asyncio.sleep(0)  # let concurrent callers join the batch
             while asked.waiting:
@@ -146,11 +160,15 @@ class BatchedBrokers:
     async def _send(
         self,
         address: str,
-        asked: _Asked,
+        asked: _BrokerRequests,
         batch: list[tuple[LogQuery, asyncio.Future[LogDescription | None]]],
     ) -> None:
+        """Describes the logs of `batch` in one call, which also prefetches for upcoming tasks.
+
+        Each request's future gets its result, or the call's error.
+        """
         try:
-            ahead = self._ahead(address, asked, batch)
+            ahead = self._queries_to_prefetch(address, asked, batch)
             asked.on_the_way = {query.topic_id_partition for query in ahead}
             fetched_s = self._clock.monotonic_s()
             queries = [*(query for query, _ in batch), *ahead]
@@ -166,34 +184,38 @@ class BatchedBrokers:
                 answer.set_result(log)
         for query, log in zip(ahead, logs[len(batch) :], strict=False):
             tip = query.topic_id_partition
+            # `forget_answers` may have invalidated the partition during the call.
             if tip in asked.on_the_way:
-                asked.ahead.setdefault(tip, {})[query] = _Ahead(log=log, fetched_s=fetched_s)
+                asked.ahead.setdefault(tip, {})[query] = _Prefetched(log=log, fetched_s=fetched_s)
 
-    def _ahead(
+    def _queries_to_prefetch(
         self,
         address: str,
-        asked: _Asked,
+        asked: _BrokerRequests,
         batch: list[tuple[LogQuery, asyncio.Future[LogDescription | None]]],
     ) -> list[LogQuery]:
-        """Requests to prefetch; none while many results are unused."""
-        self._drop_old(asked)
-        kept = sum(map(len, asked.ahead.values()))
-        room = min(self._max_logs - len(batch), self._max_logs * _CALLS_AHEAD - kept)
+        """Returns the expected queries to add to `batch`, except those that it or the cache has.
+
+        Their number is limited by the room in the call and in the cache.
+        """
+        self._evict_stale(asked)
+        cached_count = sum(map(len, asked.ahead.values()))
+        room = min(self._max_logs - len(batch), self._max_logs * _CALLS_AHEAD - cached_count)
         if room <= 0:
             return []
-        asking = {query for query, _ in batch}
-        fresh: dict[LogQuery, None] = {}
+        in_batch = {query for query, _ in batch}
+        to_prefetch: dict[LogQuery, None] = {}
         for query in self._expected(address):
-            if query not in asking and query not in asked.ahead.get(query.topic_id_partition, ()):
-                fresh[query] = None
-            if len(fresh) >= room:
+            if query not in in_batch and query not in asked.ahead.get(query.topic_id_partition, ()):
+                to_prefetch[query] = None
+            if len(to_prefetch) >= room:
                 break
-        return list(fresh)
+        return list(to_prefetch)
 
-    def _drop_old(self, asked: _Asked) -> None:
+    def _evict_stale(self, asked: _BrokerRequests) -> None:
         """Evicts stale responses."""
         now_s = self._clock.monotonic_s()
-        if now_s - asked.dropped_s < self._keep_s / 4:
+        if now_s - asked.dropped_s < self._keep_s / _EVICTIONS_PER_LIFETIME:
             return
         asked.dropped_s = now_s
         asked.ahead = {

@@ -1,4 +1,4 @@
-"""Predicts the describe requests of due tasks, so they can be batched."""
+"""Predicts how tasks that are due soon will ask brokers to describe their logs, for prefetching."""
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
@@ -41,14 +41,18 @@ class ExpectedDescribes:
         self._by_address: dict[str, deque[LogQuery]] = {}
 
     def at(self, address: str) -> Iterator[LogQuery]:
-        """A broker's upcoming requests; each is returned once per scan."""
-        looked_s_ago = self._clock.monotonic_s() - self._looked_s
+        """Yields the upcoming requests to the broker at `address`, each only once per scan.
+
+        The tasks are scanned again after half the horizon, or sooner if the last scan was truncated
+        and this broker's requests are used up.
+        """
+        scan_age_s = self._clock.monotonic_s() - self._looked_s
         used_up = self._truncated and not self._by_address.get(address)
-        if looked_s_ago >= self._horizon_s * (_USED_UP_SHARE if used_up else _REFRESH_SHARE):
+        if scan_age_s >= self._horizon_s * (_USED_UP_SHARE if used_up else _REFRESH_SHARE):
             self._scan()
-        questions = self._by_address.get(address)
-        while questions:
-            yield questions.popleft()
+        queries = self._by_address.get(address)
+        while queries:
+            yield queries.popleft()
 
     def _scan(self) -> None:
         due = self._due_within(self._horizon_s, _MAX_TASKS)
@@ -61,6 +65,7 @@ class ExpectedDescribes:
                 self._by_address[address].append(query)
 
     def _expected(self, key: TaskKey) -> tuple[str, LogQuery] | None:
+        """Returns the broker address and the query with which a task's next run will begin, or None."""
         tip = key.topic_id_partition
         if key.type is TaskType.FOLLOWER:
             follower = self._registry.follower(tip, key.broker_id)

@@ -1,4 +1,11 @@
-"""Describes a leader's log and initializes partition state before the first task."""
+"""Describes a leader's log, and initializes the partition's state at the start of a leader epoch.
+
+An `Assignment` names the leader and its epoch. Its `work` is the manager's in-memory state of the
+partition, in which `copied_offset` is the highest remote offset (-1 for none, None until it is
+looked up). The *recorded* log start is the one in metadata. The *lineage* is the leader's epochs
+with their start offsets. A *summary* holds a partition's totals from metadata, and is None if the
+plugin has no summaries.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -35,7 +42,7 @@ class LeaderLogs:
     """Describes the logs of leaders and makes metadata and broker agree at the start of a leader epoch.
 
     Attributes:
-        activate: Set by the owner; has an idle task look at what another task has found out.
+        activate: Set by the owner. It wakes an idle task, because another has found work for it.
     """
 
     def __init__(
@@ -96,7 +103,7 @@ class LeaderLogs:
         if self._new_leaders is not None and not work.announced:
             await self._new_leaders.begin_together(assignment, self._begin_ahead)
         async with work.beginning:
-            if is_first := not work.announced or work.copied_offset is None:
+            if is_first_in_epoch := not work.announced or work.copied_offset is None:
                 log = await self._begin(assignment, max_segments)
         copied = -1 if work.copied_offset is None else work.copied_offset
         if log is None or copied >= 0:
@@ -104,13 +111,16 @@ class LeaderLogs:
                 assignment, segments_from_offset=copied + 1, max_segments=max_segments
             )
         if log.highest_remote_offset < copied:
-            if not is_first and await self._highest_remote_offset(assignment, log) < copied:
-                # The remote data was deleted meanwhile, and the broker must not take it for present.
+            if (
+                not is_first_in_epoch
+                and await self._highest_remote_offset(assignment, log) < copied
+            ):
+                # The remote data was deleted meanwhile, so the broker must not be told `copied`.
                 work.forget_remote_state()
                 return await self.prepare(assignment, max_segments=max_segments)
             await self.report_highest_offset(assignment, copied)
-            # A broker whose last stable offset lags takes only a part, and no new layout says when
-            # it would take the rest.
+            # The broker accepts the offset only as far as its last stable offset, and no change of
+            # its log signals when it would accept the rest. The expiration task reports it again.
             self._activate(assignment, TaskType.EXPIRATION)
         if work.copied_offset is not None and log.highest_remote_offset > work.copied_offset:
             log = await self._catch_up(assignment, log, max_segments)
@@ -118,7 +128,7 @@ class LeaderLogs:
         return log
 
     async def _begin_ahead(self, assignment: Assignment) -> None:
-        """Starts a leader epoch before the partition's tasks do. They repeat and report whatever fails."""
+        """Starts a leader epoch in advance. Errors are ignored, since the tasks retry and report them."""
         work = assignment.work
         async with work.beginning:
             if not work.announced:
@@ -134,14 +144,19 @@ class LeaderLogs:
     async def _catch_up(
         self, assignment: Assignment, log: LogDescription, max_segments: int
     ) -> LogDescription:
-        """Handles a broker whose highest remote offset is ahead, as after copies by another manager or a link."""
+        """Raises `work.copied_offset` to metadata's value, because the broker reports a higher one.
+
+        That happens after copies by another manager or a link. If the offset has risen, the rewrite
+        and expiration tasks are woken. Returns the log's description from the first segment that is
+        not remote.
+        """
         work = assignment.work
         highest = await self._highest_remote_offset(assignment, log)
         if work.copied_offset is None or highest <= work.copied_offset:
             return log
-        first, work.copied_offset = work.copied_offset + 1, highest
+        first_new_offset, work.copied_offset = work.copied_offset + 1, highest
         if assignment.config.rewrite is not None:
-            work.new_segments += await self._count_from(assignment, first)
+            work.new_segments += await self._count_from(assignment, first_new_offset)
         self._activate(assignment, TaskType.REWRITE)
         self._activate(assignment, TaskType.EXPIRATION)
         return await self.describe(
@@ -149,9 +164,9 @@ class LeaderLogs:
         )
 
     async def _count_from(self, assignment: Assignment, offset: int) -> int:
-        """Counts the segments from an offset on, up to the number that one merge needs.
+        """Returns the number of segments from `offset` on, between 1 and `FAN_IN` (enough for a merge).
 
-        That is also the result if metadata does not respond.
+        Returns `FAN_IN` if metadata fails.
         """
         count = 0
         listing = listed_segments(self._metadata, assignment.topic_id_partition, offset)
@@ -189,10 +204,15 @@ class LeaderLogs:
     async def _begin(
         self, assignment: Assignment, max_segments: int, *, is_ahead: bool = False
     ) -> LogDescription | None:
-        """Starts a leader epoch.
+        """Starts a leader epoch: announces it to metadata, and initializes the partition's `work`.
 
-        Returns the log's description from offset 0, or None if raising its log start has outdated
-        that.
+        The announcement fences older leaders. Metadata and the broker are then made to agree on the
+        log start, abandoned copies are scheduled for rollback, and the highest remote offset is
+        looked up. `is_ahead` means that no task is waiting for this; a summary without segments is
+        then kept for the first expiration run.
+
+        Returns:
+            The log's description from offset 0, or None if raising the log start has outdated it.
         """
         work, tip = assignment.work, assignment.topic_id_partition
         log = await self.describe(assignment, max_segments=max_segments)
@@ -204,8 +224,8 @@ class LeaderLogs:
         recorded = await _recorded_offset(self._metadata, tip, summary)
         if recorded is not None and recorded > log_start:
             await self._replace_log_start(assignment, recorded, log_start)
-        raises = log_start > log.log_start_offset
-        if raises:
+        raises_log_start = log_start > log.log_start_offset
+        if raises_log_start:
             await self.raise_log_start(assignment, log_start)
         if summary is None or summary.unfinished_segments:
             await self._adopt_abandoned(assignment)
@@ -221,13 +241,16 @@ class LeaderLogs:
             self._activate(assignment, TaskType.REWRITE)
         if work.failed:
             self._activate(assignment, TaskType.COPY)
-        return None if raises else log
+        return None if raises_log_start else log
 
     def _activate(self, assignment: Assignment, kind: TaskType) -> None:
         self.activate(TaskKey(assignment.topic_id_partition, kind))
 
     async def _replace_log_start(self, assignment: Assignment, recorded: int, offset: int) -> None:
-        """Takes back a log start of an abandoned lineage, so that no restored log or rebuild applies it."""
+        """Lowers the recorded log start to `offset`, because it stems from an abandoned lineage.
+
+        A restored log or a rebuild would otherwise apply it.
+        """
         tip = assignment.topic_id_partition
         logger.warning(
             "recorded_log_start_abandoned",
@@ -239,10 +262,11 @@ class LeaderLogs:
         await self._metadata.replace_log_start(tip, recorded, offset, assignment.leader_epoch)
 
     async def _adopt_abandoned(self, assignment: Assignment) -> None:
-        """Schedule the rollback of copies that another manager abandoned.
+        """Schedules the rollback of unfinished copies that this manager did not start.
 
-        Copies from older leader epochs are fenced. One from this epoch belongs to a dead or misassigned
-        manager: once the copy is marked, metadata rejects its commit and that manager cleans up.
+        Copies from older leader epochs are fenced. A copy from this epoch belongs to a dead or
+        misassigned manager: once it is marked for deletion, metadata rejects its commit and that
+        manager cleans up.
         """
         work = assignment.work
         async with closing(
@@ -286,7 +310,7 @@ class LeaderLogs:
         if log_start_offset <= work.recorded_log_start:
             return
         if log_start_offset <= 0 and work.copied_offset == _NOTHING_REMOTE:
-            # While nothing is remote, no record is equivalent to a record of 0.
+            # While nothing is remote, recording a log start of 0 is the same as recording none.
             return
         await self._metadata.update_earliest_log_offset(
             assignment.topic_id_partition, log_start_offset, assignment.leader_epoch
@@ -296,7 +320,10 @@ class LeaderLogs:
         self._activate(assignment, TaskType.REWRITE)
 
     def fence(self, assignment: Assignment, error: StaleLeaderEpochError) -> bool:
-        """Stops a fenced leader's tasks until the partition is announced again."""
+        """Stops the tasks of a leader that metadata has rejected, until it is announced again.
+
+        Returns False if they were already stopped, or the leader has changed.
+        """
         fenced = self._registry.fence(assignment)
         if fenced:
             logger.warning(
@@ -313,9 +340,10 @@ class LeaderLogs:
 async def find_log_start_offset(
     metadata: RemoteLogMetadataManager, log: LogDescription, summary: PartitionSummary | None = None
 ) -> int:
-    """The log start offset: the recorded one, else the lineage's first remote offset, else the local one.
+    """Returns the offset at which a leader's log should start, which is never below the broker's.
 
-    Never below the log start that the broker knows. Source: `RLMCopyTask.findLogStartOffset`.
+    It is the recorded log start, or else the lineage's first remote offset, or else the local log
+    start. Source: `RLMCopyTask.findLogStartOffset`.
     """
     tip = log.topic_id_partition
     if (recorded := await find_recorded_log_start(metadata, log, summary)) is not None:
@@ -329,8 +357,10 @@ async def find_log_start_offset(
 async def find_recorded_log_start(
     metadata: RemoteLogMetadataManager, log: LogDescription, summary: PartitionSummary | None
 ) -> int | None:
-    """A log's start offset after applying as much of the recorded one as its lineage shares; None
-    if none is recorded.
+    """Returns a log's start offset after applying the recorded one, or None if none is recorded.
+
+    The recorded start applies only as far as the log shares the lineage in which it was recorded.
+    The result is never below the log's own start.
     """
     tip = log.topic_id_partition
     offset = await _recorded_offset(metadata, tip, summary)
@@ -374,6 +404,7 @@ async def find_highest_remote_offset(
 async def _first_remote_offset(
     metadata: RemoteLogMetadataManager, tip: TopicIdPartition, lineage: dict[int, int]
 ) -> int | None:
+    """Returns the start of the first finished segment with an epoch of `lineage`, or None."""
     async with closing(metadata.list_remote_log_segments(tip)) as listing:
         async for segment in listing:
             if (

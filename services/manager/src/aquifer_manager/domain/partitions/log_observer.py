@@ -1,4 +1,9 @@
-"""Follows the changes of the brokers' logs, to activate idle tasks and to track copy lag even while copies fail."""
+"""Follows the changes of the brokers' logs, to wake idle tasks and to track copy lag.
+
+That works even while copies fail. A log's *layout* is a hash of its role, its segments and the
+offsets that tiering depends on; appends to the active segment do not change it. A log is *outdated*
+if it must be described again. The last description is kept in the partition's `work.observed`.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -40,6 +45,7 @@ class LogObserver:
         self._registry = registry
         self._brokers = brokers
         self._clock = clock
+        # For each broker whose changes are followed, the position in them; "" is the beginning.
         self._cursors: dict[int, str] = {}
         self._outdated: set[TopicIdPartition] = set()
         self._lagging: set[TopicIdPartition] = set()
@@ -49,7 +55,11 @@ class LogObserver:
         self._outdated.update(partitions)
 
     def note_idle(self, key: TaskKey, layout: int) -> None:
-        """Follows the broker of a task that has become idle on a log with this layout."""
+        """Starts following the changes of the broker whose log an idle task waits for.
+
+        `layout` is what the task has seen. A leader's log is described again if the observer has
+        another.
+        """
         tip = key.topic_id_partition
         if key.type is TaskType.FOLLOWER:
             self._cursors.setdefault(key.broker_id, "")
@@ -68,10 +78,12 @@ class LogObserver:
         return lags
 
     async def observe(self) -> None:
-        """Makes one round. An unresponsive broker keeps its last state and does not block the others.
+        """Polls all brokers once for changes, and describes the outdated logs.
+
+        An unresponsive broker keeps its last state, and does not block the others.
 
         Raises:
-            AquiferError: of a broker that did not respond.
+            AquiferError: A broker did not respond.
         """
         brokers = {broker.broker_id: broker for broker in self._registry.brokers()}
         self._cursors = {key: cursor for key, cursor in self._cursors.items() if key in brokers}
@@ -87,6 +99,7 @@ class LogObserver:
         await gather_all(self._observe(broker, outdated[key]) for key, broker in brokers.items())
 
     async def _observe(self, broker: Broker, outdated: set[TopicIdPartition]) -> None:
+        """Applies one broker's changes and describes its outdated logs. A failure leaves them outdated."""
         try:
             await self._follow(broker, outdated)
             for address, leaders in self._by_address(outdated).items():
@@ -101,7 +114,8 @@ class LogObserver:
     async def _follow(self, broker: Broker, outdated: set[TopicIdPartition]) -> None:
         """Applies a broker's changes, and adds the logs that must be described again to `outdated`."""
         broker_id, logs = broker.broker_id, self._brokers.logs_at(broker.address)
-        # The limit ends a round in which logs change as fast as they are listed.
+        # The limit ends a round in which logs change as fast as they are listed. A broker without
+        # a cursor is not followed.
         for _ in range(_MAX_PAGES if broker_id in self._cursors else 0):
             page = await logs.log_changes(self._cursors[broker_id])
             outdated.update(
@@ -114,7 +128,11 @@ class LogObserver:
                 return
 
     def _apply(self, broker_id: int, change: LogChange) -> bool:
-        """Passes on a change. Returns whether it is of a leader's log that must be described again."""
+        """Passes a log's change to the tasks that use it, and returns whether the log is outdated.
+
+        Only a leader's log can be outdated. If its layout is unchanged, the offsets in its last
+        description are updated instead.
+        """
         tip = change.topic_id_partition
         partition = self._registry.get(tip)
         if partition is None:
@@ -169,7 +187,11 @@ class LogObserver:
         return by_address
 
     async def _observe_some(self, address: str, assignments: list[Assignment]) -> None:
-        """Page through all uncopied segments; a long outage leaves more than one page."""
+        """Describes some leaders' logs at one broker, with all uncopied segments, and records them.
+
+        A long outage can leave more segments than one page holds. A log that is missing, or has
+        another leader epoch, stays outdated.
+        """
         described: dict[TopicIdPartition, LogDescription] = {}
         queries = [
             _page(assignment.topic_id_partition, _next_offset(assignment.work.copied_offset))
@@ -184,8 +206,10 @@ class LogObserver:
                 tip = log.topic_id_partition
                 described[tip] = _joined(described.get(tip), log)
                 if len(log.segments) >= _MAX_SEGMENTS:
-                    ends_at = max(log.segments[-1].end_offset, log.highest_remote_offset)
-                    queries.append(_page(tip, ends_at + 1))
+                    last_covered_offset = max(
+                        log.segments[-1].end_offset, log.highest_remote_offset
+                    )
+                    queries.append(_page(tip, last_covered_offset + 1))
         for assignment in assignments:
             seen = described.get(assignment.topic_id_partition)
             if seen is not None and seen.leader_epoch == assignment.leader_epoch:

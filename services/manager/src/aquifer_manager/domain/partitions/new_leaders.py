@@ -37,19 +37,22 @@ class NewLeaders:
     async def begin_together(
         self, assignment: Assignment, begin: Callable[[Assignment], Awaitable[None]]
     ) -> None:
-        """Calls `begin` for the next partitions of an assignment's broker, unless that is in
-        progress or few are waiting.
+        """Starts the leader epochs of a broker's next waiting partitions, by calling `begin` concurrently.
+
+        The broker is that of `assignment`. Nothing happens if a batch is running for it, or if the
+        assignment's partition is not waiting. A batch of fewer than `_MIN_TOGETHER` eligible
+        partitions is dropped, and their own tasks start their epochs.
         """
         broker_id = assignment.broker_id
         waiting = self._waiting.get(broker_id, {})
         if broker_id in self._busy or assignment.topic_id_partition not in waiting:
             return
-        some = list(islice(waiting, _MAX_TOGETHER))
-        for tip in some:
+        batch = list(islice(waiting, _MAX_TOGETHER))
+        for tip in batch:
             del waiting[tip]
         leaders = [
             leader
-            for leader in filter(None, map(self._registry.observed_leader, some))
+            for leader in filter(None, map(self._registry.observed_leader, batch))
             if leader.broker_id == broker_id
             and leader.config.remote_storage_enable
             and not (leader.work.fenced or self._is_paused(leader.topic_id_partition))

@@ -53,8 +53,8 @@ class TierOffsets:
         )
 
     def violations(self) -> list[str]:
-        """Constraints that do not hold; empty when all do."""
-        remote_only = self.local_log_start > self.log_start
+        """Returns the descriptions of the constraints that do not hold."""
+        has_remote_only_offsets = self.local_log_start > self.log_start
         rules = {
             "log_start <= local_log_start": self.log_start <= self.local_log_start,
             "local_log_start <= last_stable": self.local_log_start <= self.last_stable,
@@ -62,8 +62,9 @@ class TierOffsets:
             "highest_remote < last_stable": self.highest_remote == -1
             or self.highest_remote < self.last_stable,
             # DeleteRecords may raise the log start above all remote data.
-            "log_start <= highest_remote": not remote_only or self.log_start <= self.highest_remote,
-            "no gap between remote and local": not remote_only
+            "log_start <= highest_remote": not has_remote_only_offsets
+            or self.log_start <= self.highest_remote,
+            "no gap between remote and local": not has_remote_only_offsets
             or self.local_log_start <= self.highest_remote + 1,
         }
         return [rule for rule, holds in rules.items() if not holds]

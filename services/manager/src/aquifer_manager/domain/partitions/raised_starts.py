@@ -42,9 +42,10 @@ class RaisedStarts:
             await gather_all(map(self._record, some))
 
     async def _record(self, tip: TopicIdPartition) -> None:
+        """Writes a partition's pending log start to metadata. After a failure, it is pending again."""
         leader_epoch, offset = start = self._pending.pop(tip)
         try:
-            # The start of a replaced leader may not be that of its successor.
+            # A replaced leader's log start is dropped, because its successor may have another.
             with suppress(StaleLeaderEpochError):
                 await self._metadata.update_earliest_log_offset(tip, offset, leader_epoch)
         except BaseException:

@@ -1,4 +1,8 @@
-"""Registry of brokers and the partitions they lead and follow."""
+"""The registry of brokers, and of the partitions that they lead and follow.
+
+An *incarnation* identifies one registration of a broker with this manager, and changes when the
+broker restarts or turns to another manager. A broker's *role* in a partition is leader or follower.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -35,8 +39,8 @@ class Registry:
         self._brokers: dict[int, Broker] = {}
         self._partitions: dict[TopicIdPartition, RegisteredPartition] = {}
         self._by_topic_id: dict[KafkaUuid, set[TopicIdPartition]] = {}
-        self._left_addresses: set[str] = set()
-        self._led_by_topic: Counter[str] = Counter()
+        self._possibly_unused_addresses: set[str] = set()
+        self._leader_count_by_topic: Counter[str] = Counter()
 
     def register(self, broker_id: int, incarnation: str, address: str) -> set[TopicIdPartition]:
         """Registers a broker. Idempotent per incarnation; a new incarnation starts without partitions.
@@ -54,7 +58,7 @@ class Registry:
         if known is not None and known.incarnation != incarnation:
             changed = self._drop_roles(broker_id)
         if known is not None:
-            self._left_addresses.add(known.address)
+            self._possibly_unused_addresses.add(known.address)
         self._brokers[broker_id] = Broker(
             broker_id=broker_id,
             incarnation=incarnation,
@@ -96,44 +100,49 @@ class Registry:
         return list(self._brokers.values())
 
     def incarnation_check(self, address: str) -> Callable[[str], None]:
-        """Returns a check for the incarnation in the response to a request that is about to go to
-        this address.
+        """Returns a function that checks the incarnation in a response from `address`.
 
-        If the broker has restarted or turned to another manager, the check ends its lease and
-        raises `UnavailableError`, because the retention settings here may be outdated. A
-        registration that arrives meanwhile is left alone.
+        Call this before sending the request. Another incarnation means that the broker has
+        restarted or turned to another manager, so the retention settings here may be outdated. The
+        function then ends the broker's lease and raises `UnavailableError`. A registration that has
+        arrived since this call keeps its lease.
         """
-        asked = [broker for broker in self._brokers.values() if broker.address == address]
+        at_address = [broker for broker in self._brokers.values() if broker.address == address]
 
         def check(incarnation: str) -> None:
-            left = [broker for broker in asked if incarnation != broker.incarnation]
-            for broker in left:
+            mismatched = [broker for broker in at_address if incarnation != broker.incarnation]
+            for broker in mismatched:
                 current = self._brokers.get(broker.broker_id)
                 if current is not None and current.incarnation == broker.incarnation:
                     self._brokers[broker.broker_id] = replace(current, lease_until_s=-inf)
-            if left:
+            if mismatched:
                 raise UnavailableError(
-                    f"broker {left[0].broker_id} has restarted or has turned to another manager",
+                    f"broker {mismatched[0].broker_id} has restarted or has turned to another manager",
                     reason=ErrorReason.PEER_UNAVAILABLE,
                 )
 
         return check
 
     def expire(self) -> tuple[list[Broker], set[TopicIdPartition]]:
-        """Removes brokers with expired leases, and their partition roles."""
+        """Removes the brokers whose leases have expired, and their roles.
+
+        Returns those brokers, and the partitions that lost a role.
+        """
         now_s = self._clock.monotonic_s()
         gone = [broker for broker in self._brokers.values() if broker.lease_until_s < now_s]
         changed: set[TopicIdPartition] = set()
         for broker in gone:
             del self._brokers[broker.broker_id]
-            self._left_addresses.add(broker.address)
+            self._possibly_unused_addresses.add(broker.address)
             changed |= self._drop_roles(broker.broker_id)
         return gone, changed
 
     def take_left_addresses(self) -> set[str]:
         """Return, once each, the addresses that no broker uses any longer."""
-        left = self._left_addresses - {broker.address for broker in self._brokers.values()}
-        self._left_addresses.clear()
+        left = self._possibly_unused_addresses - {
+            broker.address for broker in self._brokers.values()
+        }
+        self._possibly_unused_addresses.clear()
         return left
 
     def check_room(self, partitions: set[TopicIdPartition]) -> None:
@@ -170,6 +179,7 @@ class Registry:
             partition = self._partition(role)
             if role.leader_epoch < partition.leader_epoch:
                 continue
+            # The known leader is outdated if it now follows, or if a newer epoch has begun.
             if partition.leader_broker_id == broker_id or (
                 role.leader_epoch > partition.leader_epoch
             ):
@@ -227,7 +237,7 @@ class Registry:
 
     def led_topics(self) -> list[str]:
         """The topics with a partition whose leader is registered here."""
-        return list(self._led_by_topic)
+        return list(self._leader_count_by_topic)
 
     def tasks(self, tip: TopicIdPartition) -> set[TaskKey]:
         """The tasks that a partition should have; none when it is not registered."""
@@ -276,6 +286,10 @@ class Registry:
         )
 
     def _assignment(self, partition: RegisteredPartition, broker_id: int) -> Assignment | None:
+        """Returns a broker's assignment for a partition, or None if the broker is not registered.
+
+        A follower's assignment has the leader epoch that the follower itself has announced.
+        """
         broker = self._brokers.get(broker_id)
         if broker is None:
             return None
@@ -289,6 +303,7 @@ class Registry:
         )
 
     def _partition(self, role: PartitionRole) -> RegisteredPartition:
+        """Returns the registered partition for a role, and registers it first if it is new."""
         tip = role.topic_id_partition
         partition = self._partitions.get(tip)
         if partition is None:
@@ -304,31 +319,36 @@ class Registry:
         return partition
 
     def _set_leader(self, partition: RegisteredPartition, broker_id: int | None) -> None:
+        """Sets or clears a partition's leader, and updates its topic's count of partitions with a leader."""
         topic = partition.topic_id_partition.topic
-        led = self._led_by_topic[topic] - (partition.leader_broker_id is not None)
+        leader_count = self._leader_count_by_topic[topic] - (partition.leader_broker_id is not None)
         partition.leader_broker_id = broker_id
-        if led := led + (broker_id is not None):
-            self._led_by_topic[topic] = led
+        if leader_count := leader_count + (broker_id is not None):
+            self._leader_count_by_topic[topic] = leader_count
         else:
-            self._led_by_topic.pop(topic, None)
+            self._leader_count_by_topic.pop(topic, None)
 
     def _drop_roles(self, broker_id: int) -> set[TopicIdPartition]:
         return {tip for tip in list(self._partitions) if self._drop_role(broker_id, tip)}
 
     def _drop_role(self, broker_id: int, tip: TopicIdPartition) -> bool:
+        """Removes a broker's role in a partition, and returns whether it had one.
+
+        A partition that is left without any broker is removed too.
+        """
         partition = self._partitions.get(tip)
         if partition is None:
             return False
-        led = partition.leader_broker_id == broker_id
-        if led:
+        was_leader = partition.leader_broker_id == broker_id
+        if was_leader:
             self._set_leader(partition, None)
             partition.work.forget_remote_state()
-        followed = partition.followers.pop(broker_id, None) is not None
+        was_follower = partition.followers.pop(broker_id, None) is not None
         if partition.leader_broker_id is None and not partition.followers:
             del self._partitions[tip]
             self.version += 1
             self._forget_topic(tip)
-        return led or followed
+        return was_leader or was_follower
 
     def _forget_topic(self, tip: TopicIdPartition) -> None:
         others = self._by_topic_id[tip.topic_id]

@@ -40,12 +40,12 @@ async def segment_pages(
     Raises:
         AquiferError: metadata did not respond.
     """
-    start_offset, seen = 0, set[KafkaUuid]()
+    start_offset, yielded_ids = 0, set[KafkaUuid]()
     while True:
         page: list[RemoteLogSegmentMetadata] = []
         async with closing(listed_segments(metadata, tip, start_offset)) as listing:
             async for segment in listing:
-                if segment.segment_id.id not in seen:
+                if segment.segment_id.id not in yielded_ids:
                     page.append(segment)
                     if len(page) == _PAGE:
                         break
@@ -53,8 +53,11 @@ async def segment_pages(
             yield page
         if len(page) < _PAGE:
             return
-        last = page[-1].start_offset
-        # Several copies may begin at one offset.
-        seen = seen if last == start_offset else set()
-        seen |= {segment.segment_id.id for segment in page if segment.start_offset == last}
-        start_offset = last
+        last_start = page[-1].start_offset
+        # Several segments may begin at one offset, so the next listing starts at the same offset
+        # and skips the segments there that were already yielded.
+        yielded_ids = yielded_ids if last_start == start_offset else set()
+        yielded_ids |= {
+            segment.segment_id.id for segment in page if segment.start_offset == last_start
+        }
+        start_offset = last_start

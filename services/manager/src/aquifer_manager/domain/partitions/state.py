@@ -48,12 +48,13 @@ class IdlePlan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RewriteWait:
-    """The conditions for checking again whether a partition needs a rewrite: its config changes, or
-    one of these is reached.
+    """The conditions for checking again whether a partition needs a rewrite. Any one suffices.
 
     Attributes:
-        new_segments: a value of `PartitionWork.new_segments`.
-        log_start_offset: the log start at the last check. A higher one causes a check from the time
+        config: The topic's config at the last check. A change causes a check.
+        new_segments: The value of `PartitionWork.new_segments` that causes a check.
+        until_ms: The time of the next check.
+        log_start_offset: The log start at the last check. A higher one causes a check from the time
             `trim_ms` on.
     """
 
@@ -147,33 +148,45 @@ class PartitionWork:
         return reported if self.copied_offset is None else max(reported, self.copied_offset)
 
     def note_observed(self, log: LogDescription, now_ms: int) -> None:
-        """Records the latest description of the log."""
+        """Records the latest description of the log, and since when its oldest uncopied segment waits."""
         self.observed = log
-        reaches = self.highest_remote_offset
-        waiting = (segment.base_offset for segment in log.segments if segment.end_offset > reaches)
-        if (oldest := next(waiting, None)) is None:
+        highest_remote = self.highest_remote_offset
+        uncopied_bases = (
+            segment.base_offset for segment in log.segments if segment.end_offset > highest_remote
+        )
+        if (oldest := next(uncopied_bases, None)) is None:
             self.lagging = None
         elif self.lagging is None or self.lagging[0] != oldest:
             self.lagging = (oldest, now_ms)
 
     def local_only_bytes(self, log: LogDescription) -> int:
-        """Bytes of the log that are not remote or about to be; never overestimates.
+        """Returns the bytes of the log that are neither remote nor being copied, without overestimating.
 
-        Metadata knows of a finished copy before the broker does, and a broker that has just started knows of none.
+        The broker's own count can be too high: metadata knows of a finished copy before the broker
+        does, and a broker that has just started knows of none. Finished copies that the broker
+        knows of are removed from `begun` here.
         """
-        reported = log.highest_remote_offset
+        known_to_broker = log.highest_remote_offset
         for segment_id, segment in list(self.begun.items()):
-            if segment_id not in self.in_progress and segment.end_offset <= reported:
+            if segment_id not in self.in_progress and segment.end_offset <= known_to_broker:
                 del self.begun[segment_id]
-        unreported = [copy for copy in self.begun.values() if copy.end_offset > reported]
-        is_gapless = any(copy.start_offset <= reported + 1 for copy in unreported)
-        if self.copied_offset is None or (self.copied_offset > reported and not is_gapless):
+        unknown_to_broker = [
+            copy for copy in self.begun.values() if copy.end_offset > known_to_broker
+        ]
+        own_copies_adjoin = any(
+            copy.start_offset <= known_to_broker + 1 for copy in unknown_to_broker
+        )
+        if self.copied_offset is None or (
+            self.copied_offset > known_to_broker and not own_copies_adjoin
+        ):
             # Another manager copied data that the broker is unaware of; its size is unknown.
             return 0
-        return max(0, log.local_only_bytes - sum(copy.segment_size_bytes for copy in unreported))
+        return max(
+            0, log.local_only_bytes - sum(copy.segment_size_bytes for copy in unknown_to_broker)
+        )
 
     def knows_all_copies(self, log: LogDescription, highest_end_offset: int) -> bool:
-        """Whether all copies up to this point were made here or are known to the broker."""
+        """Whether all copies up to `highest_end_offset` were made here or are known to the broker."""
         ends = [copy.end_offset for copy in self.begun.values()]
         return highest_end_offset <= max([log.highest_remote_offset, *ends])
 

@@ -55,11 +55,12 @@ class PartitionView:
     config: TopicConfig
 
     def timeless(self) -> PartitionView:
-        """The view without its time-dependent fields."""
+        """Returns the view with the fields zeroed that change with time alone, for comparing views."""
         tasks = tuple(
             replace(
                 task,
                 next_run_in_ms=0,
+                # A negative value means that there was no success, and is kept.
                 since_success_ms=min(task.since_success_ms, 0),
                 without_success_ms=0,
             )
@@ -76,7 +77,8 @@ def copy_lag(
 ) -> CopyLag:
     """Computes a log's copy lag from its rolled segments, oldest first, even while copies fail.
 
-    `lagging` is `PartitionWork.lagging`. It is needed because producer timestamps may be missing or in the future.
+    `lagging` is the base offset of the oldest uncopied segment, and the time at which it was first
+    seen waiting. It is needed because producers' timestamps may be missing or in the future.
     """
     waiting = [segment for segment in segments if segment.end_offset > highest_remote_offset]
     if not waiting:

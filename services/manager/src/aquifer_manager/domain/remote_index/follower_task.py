@@ -75,7 +75,13 @@ class FollowerTask:
 async def _idle(
     broker: BrokerLogs, assignment: Assignment, log: LogDescription, highest_remote_offset: int
 ) -> Idle | None:
-    """A follower is not idle while it waits for a copy, which another manager may make."""
+    """Returns the conditions under which a follower's task may rest, or None if it must keep running.
+
+    It must keep running while the follower has records that wait for a copy. Another manager may
+    make that copy, so nothing here would wake the task. A topic with `config.rewrite` is diskless,
+    and any of its records waits; in other topics only rolled segments do. A log's `layout` changes
+    with its segments and its role.
+    """
     first_local_only = max(highest_remote_offset + 1, log.log_start_offset)
     if first_local_only >= log.log_end_offset:
         # A diskless follower's first record starts a wait, and need not change the layout.
@@ -91,9 +97,9 @@ async def _idle(
             segments_from_offset=first_local_only,
             max_segments=1,
         )
-        (rolled,) = await broker.describe_logs([query])
-        if rolled is None or any(
-            segment.end_offset >= first_local_only for segment in rolled.segments
+        (described,) = await broker.describe_logs([query])
+        if described is None or any(
+            segment.end_offset >= first_local_only for segment in described.segments
         ):
             return None
     return Idle(layout=log.layout)
