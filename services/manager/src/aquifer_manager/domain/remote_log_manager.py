@@ -128,14 +128,14 @@ class RemoteLogManager:
         self._registry.broker(broker_id, incarnation)
         self._registry.check_room({role.topic_id_partition for role in (*leaders, *followers)})
         changed = self._registry.follow(broker_id, followers)
-        led = self._registry.lead(broker_id, leaders)
-        changed |= led
+        newly_led = self._registry.lead(broker_id, leaders)
+        changed |= newly_led
         self._reschedule(changed)
-        self._new_leaders.add(broker_id, (tip for tip in changed if tip in led))
-        self._observer.add(led)
+        self._new_leaders.add(broker_id, (tip for tip in changed if tip in newly_led))
+        self._observer.add(newly_led)
         # Reset the backoff left by a previous or fenced leader.
         self._scheduler.due_now(
-            TaskKey(tip, kind) for tip in led for kind in (TaskType.COPY, TaskType.EXPIRATION)
+            TaskKey(tip, kind) for tip in newly_led for kind in (TaskType.COPY, TaskType.EXPIRATION)
         )
         logger.info(
             "leadership_announced",
@@ -177,7 +177,11 @@ class RemoteLogManager:
     def delete_records(
         self, tip: TopicIdPartition, leader_epoch: int = -1, log_start_offset: int = 0
     ) -> None:
-        """Has a raised log start recorded, and makes expiration due at once. It waits for neither."""
+        """Handles a leader's DeleteRecords: queues its new log start for metadata, and triggers expiration.
+
+        The log start is ignored unless `leader_epoch` is the registered leader's. This waits for
+        neither step.
+        """
         leader = self._registry.observed_leader(tip)
         if log_start_offset > 0 and leader is not None and leader.leader_epoch == leader_epoch:
             self._raised_starts.add(tip, leader_epoch, log_start_offset)
@@ -192,7 +196,10 @@ class RemoteLogManager:
         discard_lost: bool = False,
         gaps: Sequence[range] = (),
     ) -> TaskOutcome:
-        """Compares metadata, listing and content of any partition, even a deleted one. See `ScrubTask.run`."""
+        """Compares a partition's metadata with its stored objects, even if the partition is deleted.
+
+        `ScrubTask.run` describes the options. After a repair, the partition's idle tasks are woken.
+        """
         key = TaskKey(tip, TaskType.SCRUB)
         try:
             return await self._scrub.run(
@@ -212,6 +219,7 @@ class RemoteLogManager:
             InvalidRequestError: a dry run of a task other than expiration.
             AquiferError: the run failed.
         """
+        # Any request, of whatever kind, makes the rewrite task check the partition again.
         self._registry.require(tip).work.rewrite_wait = None
         self._scheduler.activate([TaskKey(tip, TaskType.REWRITE)])
         if dry_run and kind is not TaskType.EXPIRATION:
@@ -219,6 +227,7 @@ class RemoteLogManager:
         if dry_run:
             return await self._expiration.dry_run(TaskKey(tip, kind))
         keys = [key for key in self._registry.tasks(tip) if key.type is kind]
+        # Each follower has a task of its own. If the registry has none, the plain key is tried.
         outcomes = [
             await self._scheduler.run_now(key) for key in sorted(keys) or [TaskKey(tip, kind)]
         ]
@@ -248,7 +257,7 @@ class RemoteLogManager:
         return self._view(partition)
 
     async def current_logs(self, partitions: Sequence[TopicIdPartition]) -> list[LogDescription]:
-        """See `LogObserver.current_logs`."""
+        """Describes the leaders' logs as they are now, except those of brokers that do not respond soon."""
         return await self._observer.current_logs(partitions)
 
     async def explain(
@@ -277,7 +286,11 @@ class RemoteLogManager:
         return map(self._view, self._registry.partitions(topic))
 
     def list_briefly(self, topic: str) -> tuple[list[RegisteredPartition], Iterator[PartitionView]]:
-        """The partitions without a pause, copy lag or failing task, and lazily the state of the others."""
+        """Returns the healthy partitions, and an iterator over the full views of the others.
+
+        A partition is healthy if it has no pause, no copy lag and no failing task. An empty `topic`
+        means all topics.
+        """
         failing, now_ms = self._scheduler.failing_partitions(), self._clock.now_ms()
         up_to_date, others = [], []
         for partition in self._registry.partitions(topic):

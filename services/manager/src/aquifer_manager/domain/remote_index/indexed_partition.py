@@ -80,11 +80,11 @@ class IndexedPartition:
         return self._index is not None and not self._lock.locked()
 
     async def use[T](self, work: Callable[[RemoteIndex], T]) -> T:
-        """Works on the index in a thread, sequentially.
+        """Calls `work` with the index in a thread, one call at a time. The index is opened if needed.
 
         Raises:
-            CorruptIndexError: the index was corrupt and has been deleted; rebuild it.
-            OSError: the disk failed; the next use opens it again.
+            CorruptIndexError: The index was corrupt and has been deleted; rebuild it.
+            OSError: The disk failed; the next use opens the index again.
         """
         async with self._lock:
             try:
@@ -93,6 +93,7 @@ class IndexedPartition:
                 index = self._index
                 return await _in_thread(lambda: work(index))
             except asyncio.CancelledError as cancelled:
+                # `_in_thread` attaches a failure of the work as the cancellation's cause.
                 if cancelled.__cause__ is not None:
                     self._index, self.reached = None, None
                 raise
@@ -110,7 +111,10 @@ class IndexedPartition:
                 await _in_thread(lambda: self.store.delete(self.topic_id_partition))
 
     async def begin(self, wanted: Coverage) -> int:
-        """Adopt the lineage, drop entries below the log start and return the end of the covered range."""
+        """Prepares the index for appends toward `wanted`, and returns the last offset that it covers.
+
+        It cuts the index where the lineage differs, and drops the files below the log start.
+        """
         if self.reached is None or self.reached.lineage != wanted.lineage:
             self.nothing_until = 0
             await self.use(lambda index: _apply_lineage(index, wanted))
@@ -121,9 +125,9 @@ def _apply_lineage(index: RemoteIndex, wanted: Coverage) -> None:
     """Truncates the index where the lineage diverges, and records the new lineage."""
     if index.lineage:
         start = max(index.lineage[0].start_offset, wanted.log_start_offset)
-        differs = first_difference(index.lineage, wanted.lineage, start, index.end_offset)
-        if differs is not None:
-            index.cut(differs)
+        diverges_at = first_difference(index.lineage, wanted.lineage, start, index.end_offset)
+        if diverges_at is not None:
+            index.cut(diverges_at)
     if index.lineage != wanted.lineage:
         index.set_lineage(wanted.lineage)
 

@@ -1,7 +1,11 @@
-"""Keeps local remote indexes in sync with remote storage.
+"""Keeps the local indexes of remote segments, one for each partition, in sync with remote storage.
 
-Tasks set each index's target coverage. A background loop extends the index from copy results or the
-store, so no task waits for it. A lost index is rebuilt from metadata and the store.
+Tasks set each index's `wanted` coverage, and the index is *behind* until it has reached that. A
+background loop extends it in *turns*, from the results of this manager's copies or from the store,
+so no task waits for it. A lost index is rebuilt from metadata and the store.
+
+A partition's *generation* in metadata changes when a merge or compaction replaces segments. To
+*compare* an index is to check that generation.
 """
 
 import asyncio
@@ -39,13 +43,13 @@ _BACKOFF: Final = Backoff(initial_ms=1000, max_ms=60_000)
 _SEGMENTS_PER_TURN: Final = 32
 _AT_ONCE: Final = 4
 _KEPT_COPIES: Final = 16
-_KEPT_BYTES: Final = 1 << 16
+_MAX_KEPT_INDEX_BYTES: Final = 1 << 16
 _ALL_KEPT_BYTES: Final = 32 << 20  # bounds the backlog if the disk fails; the store has them too
 _TURN_S: Final = 30.0
 _EVICT_INTERVAL_S: Final = 3600.0
 _COMPARE_INTERVAL_S: Final = 10.0
-_COMPARED_FOR_S: Final = 30.0
-_READ_FOR_S: Final = 600.0
+_COMPARISON_VALID_S: Final = 30.0
+_WATCHED_FOR_S: Final = 600.0
 _SWEPT_AT_ONCE: Final = 100
 _MAX_SWEEPS: Final = 360
 """An index that nobody reads is compared at least once in this many intervals."""
@@ -102,7 +106,7 @@ class RemoteIndexes:
             return
         partition = self._partition(tip)
         partition.is_maintained = True
-        self._want(partition, lineage, log_start_offset, highest_offset)
+        self._set_wanted(partition, lineage, log_start_offset, highest_offset)
 
     def note_read(
         self,
@@ -110,16 +114,26 @@ class RemoteIndexes:
         lineage: Sequence[LeaderEpochEntry],
         local_log_start_offset: int | None,
     ) -> None:
-        """Records a read of a partition whose tasks may run elsewhere. Cheap and idempotent."""
+        """Records that a partition is read, so that its index is kept current. Cheap and idempotent.
+
+        If no task of this manager maintains the index, it should cover all offsets below the
+        reader's local log.
+        """
         if not lineage or local_log_start_offset is None:
             return
         partition = self._partition(tip)
         self._watch(partition)
         if not partition.is_maintained:
-            self._want(partition, lineage, lineage[0].start_offset, local_log_start_offset - 1)
+            self._set_wanted(
+                partition, lineage, lineage[0].start_offset, local_log_start_offset - 1
+            )
 
     def copied(self, metadata: RemoteLogSegmentMetadata, index: bytes | None) -> None:
-        """Records a committed copy, with its remote log index if available."""
+        """Extends the wanted coverage to a segment that this manager has copied and committed.
+
+        `index` is the segment's remote log index, if available. It is kept in memory if there is
+        room, which saves reading it from the store.
+        """
         tip = metadata.topic_id_partition
         partition = self._partition(tip)
         if index is not None and self._has_room(partition, len(index)):
@@ -132,7 +146,11 @@ class RemoteIndexes:
             self._behind[tip] = None
 
     def replaced(self, output: RemoteLogSegmentMetadata, index: bytes | None) -> None:
-        """Records a segment that this manager has put in the place of others."""
+        """Records that this manager has replaced segments with `output`, whose remote log index is `index`.
+
+        The partition's index is compared at the next update, and the kept copies of the replaced
+        segments are dropped.
+        """
         partition = self._partition(output.topic_id_partition)
         partition.compared_s = -inf
         self._watch(partition)
@@ -142,7 +160,10 @@ class RemoteIndexes:
         self.copied(output, index)
 
     async def update(self) -> None:
-        """Updates the indexes. A failing partition backs off without blocking the others."""
+        """Removes unused and replaced entries, and gives a turn to each index that is behind.
+
+        A failing partition backs off without blocking the others.
+        """
         await self._evict_unused()
         await self._follow_replacements()
         limit = asyncio.Semaphore(_AT_ONCE)
@@ -165,8 +186,10 @@ class RemoteIndexes:
             self._behind[tip] = None
 
     def is_ready(self, tip: TopicIdPartition) -> bool:
-        """Whether `read` returns immediately: the index is open and idle, and was recently found
-        free of replaced segments.
+        """Returns whether `read` would answer at once, and from a recently compared index.
+
+        The index must be open and idle. Asking counts as a read, so the index is compared
+        regularly.
         """
         partition = self._partitions.get(tip)
         if partition is None:
@@ -176,7 +199,7 @@ class RemoteIndexes:
             return False
         return (
             self._generations is None
-            or self._clock.monotonic_s() - partition.compared_s < _COMPARED_FOR_S
+            or self._clock.monotonic_s() - partition.compared_s < _COMPARISON_VALID_S
         )
 
     def has(self, tip: TopicIdPartition) -> bool:
@@ -186,7 +209,10 @@ class RemoteIndexes:
     async def read[T](
         self, tip: TopicIdPartition, question: Callable[[RemoteIndex], T]
     ) -> T | None:
-        """Query a partition's index, even one from an earlier process; None if it is unreadable."""
+        """Returns the result of `question` for a partition's index, or None if the index is unreadable.
+
+        It also opens an index that an earlier process has left.
+        """
         partition = self._partition(tip)
         self._watch(partition)
         try:
@@ -206,7 +232,7 @@ class RemoteIndexes:
         partition.used_s = self._clock.monotonic_s()
         return partition
 
-    def _want(
+    def _set_wanted(
         self,
         partition: IndexedPartition,
         lineage: Sequence[LeaderEpochEntry],
@@ -224,22 +250,29 @@ class RemoteIndexes:
         self._watched_s[partition.topic_id_partition] = self._clock.monotonic_s()
 
     def _due_for_comparison(self, now_s: float) -> list[IndexedPartition]:
-        """The indexes that are in use, and a share of the others, which are read when metadata is unavailable."""
+        """Returns the indexes to compare now.
+
+        The *watched* indexes, which were recently read or changed, are due at every interval. The
+        others may be read when metadata is unavailable, so each interval also adds a share of them,
+        in rotation.
+        """
         if now_s - self._swept_s >= _COMPARE_INTERVAL_S:
             self._swept_s = now_s
             count = max(_SWEPT_AT_ONCE, ceil(len(self._partitions) / _MAX_SWEEPS))
             for tip in list(islice(self._partitions, count)):
+                # Moving the partition to the end of the dict makes the rotation.
                 self._partitions[tip] = self._partitions.pop(tip)
                 self._watched_s.setdefault(tip, -inf)
         due = []
         for tip, watched_s in list(self._watched_s.items()):
             if now_s - (partition := self._partitions[tip]).compared_s >= _COMPARE_INTERVAL_S:
                 due.append(partition)
-            elif now_s - watched_s > _READ_FOR_S:
+            elif now_s - watched_s > _WATCHED_FOR_S:
                 del self._watched_s[tip]
         return due
 
     async def _follow_replacements(self) -> None:
+        """Compares the due indexes, cuts those with replaced segments, and erases deleted partitions'."""
         now_s = self._clock.monotonic_s()
         if self._generations is None or not (due := self._due_for_comparison(now_s)):
             return
@@ -266,6 +299,11 @@ class RemoteIndexes:
     async def _cut_replaced(
         self, partition: IndexedPartition, generation: int, now_s: float
     ) -> None:
+        """Drops an index's entries from the first replaced segment on, and schedules their rebuilding.
+
+        `generation` is the partition's new generation. Kept copies of other generations are dropped
+        too.
+        """
         for start_offset, (segment, _) in list(partition.copied.items()):
             if segment.generation != generation:
                 self._take(partition, start_offset)
@@ -277,6 +315,7 @@ class RemoteIndexes:
             self._behind[partition.topic_id_partition] = None
 
     async def _turn(self, tip: TopicIdPartition) -> None:
+        """Extends one index toward its wanted coverage. A failure is logged, and causes a backoff."""
         partition = self._partitions[tip]
         wanted = partition.wanted
         try:
@@ -295,6 +334,7 @@ class RemoteIndexes:
             )
             return
         partition.failures = 0
+        # The wanted coverage may have changed during the turn.
         if is_reached and partition.wanted == wanted:
             partition.reached = wanted
             self._behind.pop(tip, None)
@@ -311,7 +351,8 @@ class RemoteIndexes:
                 return True
             segment = await self._segment_at(partition, wanted, offset)
             if segment is None:
-                partition.nothing_until = await self._next_start(
+                # There is a gap, which later iterations and turns skip.
+                partition.nothing_until = await self._next_segment_start(
                     partition.topic_id_partition, wanted, offset
                 )
                 continue
@@ -319,16 +360,19 @@ class RemoteIndexes:
         return False
 
     async def _revalidate(self, partition: IndexedPartition, wanted: Coverage) -> None:
-        """Truncates at an entry that no longer matches metadata; the rest is rebuilt."""
+        """Checks the entry at `stale_offset`, whose segment a reader has missed, against metadata.
+
+        If the two differ, the index is cut there, and the rest is rebuilt.
+        """
         offset = partition.stale_offset
         epoch = None if offset is None else wanted.epoch_at(offset)
         if offset is None or epoch is None:
             return
         tip = partition.topic_id_partition
-        known = await self._metadata.remote_log_segment_metadata(tip, epoch, offset)
-        covered = await partition.use(lambda index: index.find_by_offset(offset))
-        if covered is not None and (
-            known is None or known.segment_id != covered.metadata.segment_id
+        in_metadata = await self._metadata.remote_log_segment_metadata(tip, epoch, offset)
+        in_index = await partition.use(lambda index: index.find_by_offset(offset))
+        if in_index is not None and (
+            in_metadata is None or in_metadata.segment_id != in_index.metadata.segment_id
         ):
             await partition.use(lambda index: index.cut(offset))
             partition.nothing_until = 0
@@ -338,6 +382,10 @@ class RemoteIndexes:
     async def _segment_at(
         self, partition: IndexedPartition, wanted: Coverage, offset: int
     ) -> RemoteLogSegmentMetadata | None:
+        """Returns the segment that holds `offset` in the wanted lineage, or None if there is none.
+
+        A copy of this manager that starts there saves the lookup in metadata.
+        """
         copied = partition.copied.get(offset)
         if copied is not None and valid_until(copied.metadata, wanted.lineage, offset) is not None:
             return copied.metadata
@@ -370,8 +418,10 @@ class RemoteIndexes:
         await partition.use(lambda index: index.append(segment, table.entries, offset, last_offset))
         return last_offset
 
-    async def _next_start(self, tip: TopicIdPartition, wanted: Coverage, offset: int) -> int:
-        """Start of the lineage's next segment after a gap."""
+    async def _next_segment_start(
+        self, tip: TopicIdPartition, wanted: Coverage, offset: int
+    ) -> int:
+        """Returns where the lineage's next segment after `offset` starts, or else the wanted range's end."""
         listing = self._metadata.list_remote_log_segments_from(tip, offset + 1)
         async with closing(listing):
             async for segment in listing:
@@ -384,7 +434,7 @@ class RemoteIndexes:
 
     def _has_room(self, partition: IndexedPartition, size_bytes: int) -> bool:
         return (
-            size_bytes <= _KEPT_BYTES
+            size_bytes <= _MAX_KEPT_INDEX_BYTES
             and len(partition.copied) < _KEPT_COPIES
             and self._kept_bytes + size_bytes <= _ALL_KEPT_BYTES
         )
@@ -397,13 +447,13 @@ class RemoteIndexes:
         return copied
 
     async def _evict_unused(self) -> None:
-        """Drop long-unused partitions and delete their indexes."""
+        """Once an hour, forgets the partitions that were not used for long, and deletes their indexes."""
         now_s = self._clock.monotonic_s()
         if now_s - self._evicted_s < _EVICT_INTERVAL_S:
             return
         self._evicted_s = now_s
         for partition in list(self._partitions.values()):
-            partition.is_maintained = False
+            partition.is_maintained = False  # The next `set_target` of a task sets it again.
             if now_s - partition.used_s > self._unused_for_s:
                 self._drop(partition)
         used = list(self._partitions)

@@ -1,7 +1,8 @@
-"""Cuts local remote indexes at segments that have been replaced, by any manager.
+"""Cuts local remote indexes at segments that a merge or compaction has replaced, on any manager.
 
 A replaced segment is usually just missing, but a storage service may still have it in its cache,
-with values whose tombstones are gone.
+with values whose tombstones are gone. A partition's *generation* in metadata changes with each
+replacement, and its *version* with any change.
 """
 
 from collections.abc import Sequence
@@ -25,15 +26,19 @@ from aquifer_manager.domain.remote_index.ports import RemoteIndex
 async def changed_generations(
     metadata: PartitionSummaries, partitions: Sequence[IndexedPartition], now_s: float
 ) -> list[tuple[IndexedPartition, int]]:
-    """The partitions whose segments were replaced since the last comparison, each with its generation.
+    """Returns the partitions whose generation has changed in metadata, each with the new one.
 
-    Deleted ones are flagged, and the others count as compared.
+    A deleted partition gets `is_deleted` instead. An unchanged one is marked as compared at
+    `now_s`.
     """
     changed = []
     for start in range(0, len(partitions), MAX_SUMMARIES):
-        some = partitions[start : start + MAX_SUMMARIES]
-        known = [(partition.topic_id_partition, partition.version) for partition in some]
-        for partition, summary in zip(some, await metadata.partition_summaries(known), strict=True):
+        batch = partitions[start : start + MAX_SUMMARIES]
+        known_versions = [(partition.topic_id_partition, partition.version) for partition in batch]
+        # A summary is None if the partition still has the version that was sent.
+        for partition, summary in zip(
+            batch, await metadata.partition_summaries(known_versions), strict=True
+        ):
             if summary is not None and _is_deleted(partition, summary):
                 partition.is_deleted = True
                 continue
@@ -47,9 +52,11 @@ async def changed_generations(
 
 
 def _is_deleted(partition: IndexedPartition, summary: PartitionSummary) -> bool:
-    """Whether a partition has changed or was indexed, yet has no trace of a segment.
+    """Returns whether a partition once had segments, and metadata has no trace of any.
 
-    Retention leaves the highest offsets. A forgotten partition has version 0 again.
+    Retention alone leaves a trace, the highest offsets. Metadata resets the version of a partition
+    that it has forgotten to 0, so an index that was once up to date also counts as proof of earlier
+    segments.
     """
     has_trace = (
         summary.segments or summary.highest_offsets or summary.earliest_log_offset is not None
@@ -58,7 +65,10 @@ def _is_deleted(partition: IndexedPartition, summary: PartitionSummary) -> bool:
 
 
 async def cut_replaced(metadata: RemoteLogMetadataManager, partition: IndexedPartition) -> None:
-    """Drops the entries from the first one that a rewritten segment has replaced."""
+    """Cuts a partition's index at the first entry that a rewritten segment has replaced.
+
+    A segment is rewritten if its generation is not 0.
+    """
     async with closing(listed_segments(metadata, partition.topic_id_partition)) as listing:
         rewritten = [
             segment
@@ -69,6 +79,7 @@ async def cut_replaced(metadata: RemoteLogMetadataManager, partition: IndexedPar
 
 
 def _cut(rewritten: Sequence[RemoteLogSegmentMetadata], index: RemoteIndex) -> None:
+    """Cuts the index at the first rewritten segment whose offsets it maps to another segment."""
     for segment in rewritten:
         offset = max(segment.start_offset, index.start_offset or 0)
         covered = index.find_by_offset(offset) if offset <= segment.end_offset else None

@@ -70,6 +70,7 @@ class DeletionFailures:
         self._unpublished: dict[str, FailedDeletion | None] = {}
 
     def failed(self, segment: RemoteLogSegmentMetadata, error: AquiferError) -> None:
+        """Records a failed attempt to delete a segment, and queues it for publication."""
         key, now_ms = str(segment.segment_id.id), self._clock.now_ms()
         known = self._failed.get(key) or FailedDeletion(
             segment=segment, reason="", attempts=0, first_failure_ms=now_ms, last_failure_ms=now_ms
@@ -80,14 +81,16 @@ class DeletionFailures:
         self._failed[key] = self._unpublished[key] = entry
 
     def deleted(self, segment: RemoteLogSegmentMetadata) -> None:
-        """Records a successful deletion, given the segment's prior state.
+        """Records that a segment was deleted, and queues a tombstone if a failure may be published.
 
-        An earlier attempt may have published a failure.
+        `segment` has the state from before this attempt. If its deletion had already started, an
+        earlier attempt may have published a failure that this process does not know of.
         """
         key = str(segment.segment_id.id)
         known = self._failed.pop(key, None)
         is_started = segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
-        # A tombstone for every replaced segment would make the topic's own compaction feed it.
+        # Replaced segments get no such tombstone. Compacting the failure topic replaces segments
+        # too, so their tombstones would keep feeding that topic.
         if known is not None or (is_started and segment.broker_id != REPLACED_BROKER_ID):
             self._unpublished[key] = None
 

@@ -1,4 +1,8 @@
-"""Deletes the segments that a retention plan has chosen, in groups that share their changes of metadata."""
+"""Deletes the segments that a retention plan has chosen, in groups that share their metadata calls.
+
+A deletion has three steps: *mark* the segment in metadata, *erase* its objects from the store, and
+*finish* the deletion in metadata.
+"""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
@@ -21,11 +25,11 @@ _GROUP_SIZE: Final = 16
 class ExpirationRun:
     """One run of deletions for a leader. A segment that cannot be deleted does not stop the others.
 
-    The run ends early once `is_current` denies the leader.
+    The run ends early once `is_current` says that the broker no longer leads the partition.
 
     Attributes:
         deleted: The candidates that are gone.
-        failures: An error for each of those that were tried in vain.
+        failures: An error for each candidate whose deletion has failed.
     """
 
     def __init__(
@@ -54,6 +58,10 @@ class ExpirationRun:
             await self._attempt(group, self._delete_group(group))
 
     async def _delete_group(self, group: Sequence[RetentionCandidate]) -> None:
+        """Marks, erases and finishes a group of segments that have the same reason for deletion.
+
+        If metadata does not mark or finish them all in one call, they are deleted one by one.
+        """
         deletion, leader, reason = self._deletion, self._leader, group[0].reason.value
         if not await deletion.mark_all(_segments(group), reason=reason, leader=leader):
             for candidate in group:
@@ -65,8 +73,10 @@ class ExpirationRun:
             are_erased = await gather_all(map(self._erase, group))
         else:
             # The oldest goes first, so that an interruption leaves no gap in the store.
-            are_erased = [self._is_current(leader) and await self._erase(one) for one in group]
-        erased = [one for one, is_erased in zip(group, are_erased, strict=True) if is_erased]
+            are_erased = [
+                self._is_current(leader) and await self._erase(member) for member in group
+            ]
+        erased = [member for member, is_erased in zip(group, are_erased, strict=True) if is_erased]
         if await deletion.finish_all(_segments(erased), reason=reason, leader=leader):
             self._note_deleted(erased)
         else:
@@ -93,7 +103,11 @@ class ExpirationRun:
     async def _attempt(
         self, candidates: Sequence[RetentionCandidate], step: Awaitable[None]
     ) -> bool:
-        """Returns whether a step succeeded, and otherwise records its failure for the candidates."""
+        """Awaits `step`, and returns whether it succeeded.
+
+        A failure is recorded for each of the candidates. A stale leader epoch is raised instead,
+        which ends the run.
+        """
         try:
             await step
         except StaleLeaderEpochError:

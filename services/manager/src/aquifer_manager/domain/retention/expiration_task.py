@@ -1,4 +1,8 @@
-"""Deletes expired remote segments of a partition that a broker leads (Kafka's RLMExpirationTask)."""
+"""Deletes expired remote segments of a partition that a broker leads (Kafka's RLMExpirationTask).
+
+`assignment.work` is the manager's in-memory state of the partition. A task whose outcome has an
+`Idle` does not run again until the log's layout changes or another of those conditions ends.
+"""
 
 from dataclasses import replace
 
@@ -39,7 +43,7 @@ from aquifer_manager.domain.scheduling.tasks import (
     TaskOutcome,
 )
 
-_NOTHING = RetentionPlan(candidates=(), new_log_start_offset=None, remote_bytes=0)
+_EMPTY_PLAN = RetentionPlan(candidates=(), new_log_start_offset=None, remote_bytes=0)
 
 
 class ExpirationTask:
@@ -114,8 +118,9 @@ class ExpirationTask:
         return TaskOutcome(actions=tuple(_action(candidate) for candidate in plan.candidates))
 
     async def _run(self, assignment: Assignment) -> TaskOutcome:
+        """Records the leader's log start, plans retention, and deletes what the plan has chosen."""
         if assignment.config.remote_log_copy_disable:
-            # No copy task remains to resolve its copies, and they would block retention.
+            # There is no copy task to resolve unfinished copies, and they would block retention.
             await self._copies.settle(assignment.work, assignment.broker_id)
         log = await self._logs.prepare(assignment)
         await self._logs.record_log_start(assignment, log.log_start_offset)
@@ -133,21 +138,25 @@ class ExpirationTask:
     async def _expire(
         self, assignment: Assignment, log: LogDescription, plan: RetentionPlan
     ) -> TaskOutcome:
+        """Raises the log start, and deletes up to `segments_per_run` of the plan's segments.
+
+        The first failure is raised, unless the run has made progress and more segments are waiting.
+        """
         await self._raise_log_start(assignment, log, plan)
         log_start_offset = max(log.log_start_offset, plan.new_log_start_offset or 0)
-        deletable, kept = await self._successors.deletable(plan.candidates, log_start_offset)
+        deletable, refusals = await self._successors.deletable(plan.candidates, log_start_offset)
         # Recent failures go last, so that they cannot starve other deletions.
         ordered = sorted(
             deletable, key=lambda candidate: self._deletion.last_failure_ms(candidate.metadata)
         )
-        chosen = ordered[: self._segments_per_run]
+        batch = ordered[: self._segments_per_run]
         run = ExpirationRun(assignment, self._deletion, self._telemetry, self._registry.is_current)
-        await run.delete(chosen)
-        actions, failures = list(map(_action, run.deleted)), run.failures + kept
-        more = len(ordered) > len(chosen)
-        if failures and not (more and actions):
+        await run.delete(batch)
+        actions, failures = list(map(_action, run.deleted)), run.failures + refusals
+        has_more = len(ordered) > len(batch)
+        if failures and not (has_more and actions):
             raise failures[0]
-        return TaskOutcome(actions=tuple(actions), more_work=more)
+        return TaskOutcome(actions=tuple(actions), more_work=has_more)
 
     def retention(self, config: TopicConfig) -> EffectiveRetention:
         """A topic's effective remote retention."""
@@ -162,20 +171,31 @@ class ExpirationTask:
         return await self._plan(assignment, log, self._policy(assignment, log))
 
     async def _due_plan(self, assignment: Assignment, log: LogDescription) -> RetentionPlan:
-        """The plan of a run. It is not requested from metadata when it is certain to be empty."""
+        """Returns the retention plan for a run, without asking metadata for one that is certainly empty.
+
+        A plan is certainly empty if the partition's summary has no segments, or if the inputs of
+        the last empty plan (`work.idle_plan`) are unchanged. Neither shortcut applies while a copy
+        is in progress.
+        """
         work, policy = assignment.work, self._policy(assignment, log)
-        known, work.idle_plan = work.idle_plan, None
+        idle_plan, work.idle_plan = work.idle_plan, None
         tip = assignment.topic_id_partition
-        empty, work.empty_summary = work.empty_summary, None
-        if empty is not None and log.highest_remote_offset >= 0:
-            empty = None
-        summary = None if policy.in_progress else empty or await self._summaries.summary(tip)
+        # The empty summary from the start of the leader epoch serves once, unless the broker has
+        # learned of a remote segment since.
+        cached_summary, work.empty_summary = work.empty_summary, None
+        if cached_summary is not None and log.highest_remote_offset >= 0:
+            cached_summary = None
+        summary = (
+            None if policy.in_progress else cached_summary or await self._summaries.summary(tip)
+        )
         if summary is None:
             return await self._plan(assignment, log, policy)
-        if known and is_still_empty(known, log, policy, summary, expiry_time_ms(self._clock)):
-            work.idle_plan = known
-            return _NOTHING
-        plan = _NOTHING if not summary.segments else await self._plan(assignment, log, policy)
+        if idle_plan and is_still_empty(
+            idle_plan, log, policy, summary, expiry_time_ms(self._clock)
+        ):
+            work.idle_plan = idle_plan
+            return _EMPTY_PLAN
+        plan = _EMPTY_PLAN if not summary.segments else await self._plan(assignment, log, policy)
         work.idle_plan = idle_plan_of(log, policy, plan, summary)
         return plan
 
@@ -194,9 +214,14 @@ class ExpirationTask:
     async def _plan(
         self, assignment: Assignment, log: LogDescription, policy: RetentionPolicy
     ) -> RetentionPlan:
+        """Asks metadata which segments retention would delete under `policy`.
+
+        Size retention counts the local-only bytes too. If those may include segments that are
+        already remote, the plan is made again without them.
+        """
         tip, now_ms = assignment.topic_id_partition, expiry_time_ms(self._clock)
         plan = await self._metadata.list_retention_candidates(tip, log.lineage(), policy, now_ms)
-        if not policy.local_only_bytes or not _goes_by_size(plan):
+        if not policy.local_only_bytes or not _deletes_by_size(plan):
             return plan
         highest_end = await self._logs.highest_remote_end(assignment)
         if assignment.work.knows_all_copies(log, highest_end):
@@ -221,7 +246,7 @@ class ExpirationTask:
         await self._logs.expire_below(assignment, new_start)
 
 
-def _goes_by_size(plan: RetentionPlan) -> bool:
+def _deletes_by_size(plan: RetentionPlan) -> bool:
     return any(candidate.reason is RetentionReason.RETENTION_SIZE for candidate in plan.candidates)
 
 

@@ -16,8 +16,10 @@ from aquifer_manager.domain.scheduling.tasks import Idle
 def idle_plan_of(
     log: LogDescription, policy: RetentionPolicy, plan: RetentionPlan, summary: PartitionSummary
 ) -> IdlePlan | None:
-    """The inputs of a plan that was made after the summary was read; None unless it stays empty
-    while they are unchanged.
+    """Returns the inputs of an empty retention plan, so that later runs can skip planning.
+
+    Returns None if the plan is not empty, or could change without a change of these inputs.
+    `summary` must have been read before the plan was made.
     """
     if (
         plan.candidates
@@ -46,7 +48,7 @@ def is_still_empty(
     summary: PartitionSummary,
     now_ms: int,
 ) -> bool:
-    """Whether there is certainly nothing to delete now."""
+    """Returns whether the inputs of an empty plan still hold, so that there is nothing to delete."""
     return (
         idle_plan.version == summary.version
         and (idle_plan.until_ms is None or now_ms < idle_plan.until_ms)

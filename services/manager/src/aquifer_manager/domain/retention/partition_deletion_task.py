@@ -70,10 +70,14 @@ class PartitionDeletionTask:
         self._writes = asyncio.Semaphore(_WRITES_AT_ONCE)
 
     async def run(self, key: TaskKey) -> TaskOutcome:
-        """Deletes up to `segments_per_run` segments, only while the partition is marked.
+        """Deletes up to `segments_per_run` segments of a partition that is marked for deletion.
+
+        Once none is left, and no upload may still be writing, it deletes the partition's remaining
+        objects and finishes the deletion.
 
         Raises:
-            AquiferError: a step failed, or some segments could not be deleted; the next run continues.
+            AquiferError: A step failed, or some segments could not be deleted; the next run
+                continues.
         """
         tip = key.topic_id_partition
         with self._telemetry.span("delete partition", tip, {}):
@@ -81,10 +85,12 @@ class PartitionDeletionTask:
                 self._telemetry.end_series(tip.topic)
                 return TaskOutcome(finished=True)
             segments, complete = await self._list(tip)
-            actions, waiting = await self._delete_all(segments, complete=complete)
-            if waiting:
-                logger.info("partition_deletion_waits_for_copies", topic=tip.topic, copies=waiting)
-            if waiting or not complete:
+            actions, pending_copies = await self._delete_all(segments, complete=complete)
+            if pending_copies:
+                logger.info(
+                    "partition_deletion_waits_for_copies", topic=tip.topic, copies=pending_copies
+                )
+            if pending_copies or not complete:
                 return TaskOutcome(actions=actions, more_work=bool(actions) and not complete)
             await self._deletion.delete_remains(tip)
             await self._record(tip, _State.DELETE_PARTITION_FINISHED)
@@ -97,6 +103,7 @@ class PartitionDeletionTask:
         try:
             await self._record(tip, _State.DELETE_PARTITION_STARTED)
         except InvalidStateTransitionError as error:
+            # An empty state means that the partition is not marked, as after an undone deletion.
             if error.metadata.get("from") not in (_State.DELETE_PARTITION_FINISHED.name, ""):
                 raise
             return False
@@ -113,10 +120,10 @@ class PartitionDeletionTask:
         )
 
     async def _list(self, tip: TopicIdPartition) -> tuple[list[RemoteLogSegmentMetadata], bool]:
-        """Segments to delete, and whether the list is complete.
+        """Returns up to `segments_per_run` segments to delete, and whether they are all that remain.
 
-        Those whose deletion has started come late, because another manager may be deleting them.
-        Recent failures come last.
+        Segments whose deletion has started come after the others, because another manager may be
+        deleting them. Those that have failed here come last, the most recent failure at the end.
         """
         started: list[RemoteLogSegmentMetadata] = []
         segments: list[RemoteLogSegmentMetadata] = []
@@ -143,7 +150,15 @@ class PartitionDeletionTask:
     async def _delete_all(
         self, segments: list[RemoteLogSegmentMetadata], *, complete: bool
     ) -> tuple[tuple[TaskAction, ...], int]:
-        """Return the deletions and the number of copies still in flight."""
+        """Marks the segments, erases their objects, and finishes their deletion in metadata.
+
+        Marking and finishing each take one call for all, or else one for each segment. The first
+        failure is raised, unless some segments are gone and the list was not `complete`.
+
+        Returns:
+            An action for each deleted segment, and the number of segments that stay because an
+                upload may still write to them.
+        """
         failures: list[AquiferError] = []
         erased: list[RemoteLogSegmentMetadata] = []
         gone: list[RemoteLogSegmentMetadata] = []
@@ -201,11 +216,11 @@ class PartitionDeletionTask:
         return True
 
     async def _may_be_written(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """Whether an upload may still write objects of a marked segment.
+        """Returns whether an upload may still write objects of a segment that is marked for deletion.
 
-        Its manager deletes them and ends the entry as soon as it learns that it cannot finish the copy any
-        more. That manager may have died, so the objects are deleted here as well, repeatedly until the copy
-        is too old.
+        The manager that runs the copy deletes the objects and finishes the deletion as soon as it
+        learns that it cannot commit. That manager may have died, so this task deletes them as well,
+        repeatedly, until the copy is older than `copy_abandoned_after_ms`.
         """
         if segment.state is _SegmentState.COPY_SEGMENT_FINISHED:
             return False

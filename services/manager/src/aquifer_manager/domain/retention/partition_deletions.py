@@ -83,6 +83,7 @@ class PartitionDeletions:
             logger.debug("partition_deletions_found", partitions=len(tasks))
 
     async def _mark(self, broker_id: int, tip: TopicIdPartition) -> None:
+        """Marks a partition for deletion in metadata, unless its deletion has already gone further."""
         step = RemotePartitionDeleteMetadata(
             topic_id_partition=tip,
             state=RemotePartitionDeleteState.DELETE_PARTITION_MARKED,
