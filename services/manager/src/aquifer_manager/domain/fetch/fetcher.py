@@ -1,4 +1,10 @@
-"""Serves remote fetches (Kafka's RemoteLogReader)."""
+"""Serves brokers' fetches from remote segments (Kafka's RemoteLogReader).
+
+A *plan* names the segment and offset to read, with any aborted transactions. A *run* is a sequence
+of consecutive segments. The *lineage* is the leader's epochs with their start offsets; it *leaves*
+a segment where an unclean election gave up the segment's further records. `fresh` means that a
+lookup bypasses the caches, because an earlier one named a deleted segment.
+"""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
@@ -37,6 +43,7 @@ from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 FETCH_BACKOFF: Final = Backoff(initial_ms=100, max_ms=5000)
 
 _READ_AHEAD_FROM: Final = 0.75
+"""The share of a segment's offsets after which a plan also names the next segment."""
 
 
 class FetchService:
@@ -126,6 +133,7 @@ class FetchService:
                 )
 
     def _begin(self, request: FetchRequest, timeout_s: float) -> float:
+        """Validates a request, tells the local remote index of the read, and returns the deadline."""
         if request.max_bytes < 1 or request.fetch_offset < 0:
             raise InvalidRequestError(
                 f"cannot fetch {request.max_bytes} bytes from offset {request.fetch_offset}"
@@ -142,6 +150,7 @@ class FetchService:
 
     @asynccontextmanager
     async def _counted(self, request: FetchRequest) -> AsyncIterator[None]:
+        """Counts a fetch, and its failure, unless the offset is out of range or a quota is exceeded."""
         topic = request.topic_id_partition.topic
         self._telemetry.count("fetch.requests", 1, topic)
         try:
@@ -155,7 +164,10 @@ class FetchService:
     async def _read(
         self, reading: FetchProgress, deadline_s: float
     ) -> AsyncGenerator[FetchPlan | Piece]:
-        """Reads, resuming after the delivered bytes if storage or metadata fails."""
+        """Yields the plan and the records, and resumes after the delivered bytes if a service fails.
+
+        If the segment is missing before anything was delivered, it is looked up once more.
+        """
         failures = 0
         fresh = False
         while True:
@@ -178,6 +190,12 @@ class FetchService:
     async def _attempt(
         self, reading: FetchProgress, *, fresh: bool
     ) -> AsyncGenerator[FetchPlan | Piece]:
+        """Makes one attempt at a fetch, and yields the plan and the bytes that were not yet delivered.
+
+        `reading.plan` is set once data has been delivered, and a retry then uses the same plan. If
+        a segment has no records from the offset on, the attempt moves past that gap to the next
+        segment. If it finds no records at all, it yields only a plan.
+        """
         request = reading.request
         reader = PlanReader(
             storage=self._storage, lineage=request.lineage, min_one_batch=request.min_one_batch
@@ -186,22 +204,25 @@ class FetchService:
             request, request.leader_epoch, request.fetch_offset, fresh=fresh
         )
         while plan is not None and (segment := plan.segment) is not None:
-            hinted = replace(plan, next_segment=await self._find_after(request, segment))
-            async with closing(reader.records(hinted)) as pieces:
+            full_plan = replace(
+                plan, next_segment=await self._next_for_read_ahead(request, segment)
+            )
+            async with closing(reader.records(full_plan)) as pieces:
                 if reading.plan is None:
-                    # Run both concurrently; the search usually finishes before the store responds.
-                    hinted, first = await together(
-                        self._with_aborted(request, hinted), anext(pieces, None)
+                    # The search for aborted transactions runs alongside the read, and usually
+                    # finishes before the store responds.
+                    full_plan, first_piece = await together(
+                        self._with_aborted(request, full_plan), anext(pieces, None)
                     )
                 else:
-                    first = await anext(pieces, None)
-                async with closing(reading.rest(hinted, first, pieces)) as rest:
+                    first_piece = await anext(pieces, None)
+                async with closing(reading.rest(full_plan, first_piece, pieces)) as rest:
                     async for piece in rest:
                         yield piece
             if reading.plan is not None:
                 return
             if (offset := await reader.offset_after_gap(plan)) is None:
-                plan = hinted
+                plan = full_plan
                 break
             plan = await self._following(request, offset, fresh=fresh)
         if plan is None:
@@ -209,6 +230,7 @@ class FetchService:
         yield plan
 
     async def _plan(self, request: FetchRequest) -> FetchPlan:
+        """Plans a fetch, and tries once more without caches if a deleted segment was named."""
         try:
             plan = await self._plan_once(request)
         except RemoteResourceNotFoundError:
@@ -220,15 +242,20 @@ class FetchService:
         return plan
 
     async def _plan_once(self, request: FetchRequest) -> FetchPlan | None:
+        """Plans a run if the request asks for one, and else a single read; None if nothing is remote."""
         # With a quota, every read must go through the manager.
         if request.reach_bytes > 0 and not self._quota_of(request).is_limited:
             run = await self._finder.run(request)
             if run is not None:
-                return await self._plan_of_run(request, run)
+                return await self._plan_from_run(request, run)
         return await self._plan_one_read(request)
 
-    async def _plan_of_run(self, request: FetchRequest, run: SegmentRun) -> FetchPlan | None:
-        """Makes a plan that serves several reads, unless each read has to find its own aborted transactions."""
+    async def _plan_from_run(self, request: FetchRequest, run: SegmentRun) -> FetchPlan | None:
+        """Returns a plan that the broker can reuse for several reads of a run; None if the run is empty.
+
+        With READ_COMMITTED, and a run that may have aborted transactions, the plan serves only one
+        read, because each read needs its own list of them.
+        """
         if not run.segments:
             return None
         segment, *following = _in_lineage(request, run)
@@ -238,8 +265,8 @@ class FetchService:
             max_bytes=request.max_bytes,
             next_segment=following[0] if following and _nears_end(request, segment) else None,
         )
-        committed = request.isolation_level is IsolationLevel.READ_COMMITTED
-        if committed and run.may_have_transactions:
+        is_read_committed = request.isolation_level is IsolationLevel.READ_COMMITTED
+        if is_read_committed and run.may_have_transactions:
             return await self._with_aborted(request, plan)
         return replace(plan, reusable=True, following=tuple(following))
 
@@ -250,16 +277,16 @@ class FetchService:
         )
         if plan is None or plan.segment is None:
             return None
-        # The two are independent.
+        # The read-ahead lookup and the search for aborted transactions are independent.
         following, with_aborted = await together(
-            self._find_after(request, plan.segment), self._with_aborted(request, plan)
+            self._next_for_read_ahead(request, plan.segment), self._with_aborted(request, plan)
         )
         return replace(with_aborted, next_segment=following)
 
     async def _located(
         self, request: FetchRequest, leader_epoch: int, offset: int, *, fresh: bool = False
     ) -> FetchPlan | None:
-        """Locate an offset; None if no remote segment holds it."""
+        """Returns a bare plan for the remote segment that holds an offset, or None if there is none."""
         segment = await self._lookup.find(
             request.topic_id_partition,
             leader_epoch,
@@ -272,6 +299,7 @@ class FetchService:
         return FetchPlan(segment=segment, fetch_offset=offset, max_bytes=request.max_bytes)
 
     async def _with_aborted(self, request: FetchRequest, plan: FetchPlan) -> FetchPlan:
+        """Adds the aborted transactions to the plan of a READ_COMMITTED fetch."""
         if plan.segment is None or request.isolation_level is not IsolationLevel.READ_COMMITTED:
             return plan
         aborted = await self._transactions.collect(
@@ -285,7 +313,11 @@ class FetchService:
         return replace(plan, aborted=aborted)
 
     async def _following(self, request: FetchRequest, offset: int, *, fresh: bool) -> FetchPlan:
-        """Returns the plan that continues at an offset, after a gap at the end of a segment."""
+        """Returns the plan that continues at `offset`, after a gap at the end of a segment.
+
+        If no remote segment holds the offset, the plan has no segment, and the broker continues in
+        its local log. That is an error if the local log starts after the offset.
+        """
         epoch = request.epochs().epoch_for_offset(offset)
         plan = None if epoch is None else await self._located(request, epoch, offset, fresh=fresh)
         if plan is None and epoch is not None and offset < (request.local_log_start_offset or 0):
@@ -295,7 +327,7 @@ class FetchService:
             )
         return plan or FetchPlan(segment=None, fetch_offset=offset, max_bytes=request.max_bytes)
 
-    async def _find_after(
+    async def _next_for_read_ahead(
         self, request: FetchRequest, segment: RemoteLogSegmentMetadata
     ) -> RemoteLogSegmentMetadata | None:
         """Finds the next segment for read-ahead, once a reader nears the end of this one."""
@@ -325,6 +357,11 @@ def _nears_end(request: FetchRequest, segment: RemoteLogSegmentMetadata) -> bool
 
 
 def _not_remote(request: FetchRequest, *, fresh: bool) -> AquiferError:
+    """Returns the error for an offset that no remote segment holds.
+
+    After a `fresh` lookup, the segment was deleted during the read. Otherwise the offset is out of
+    range.
+    """
     where = (
         f"{request.topic_id_partition} offset {request.fetch_offset} epoch {request.leader_epoch}"
     )

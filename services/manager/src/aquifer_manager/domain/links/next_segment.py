@@ -130,10 +130,10 @@ class NextSegment:
         self._append(filler(range(self.end.offset, until), leader_epoch))
 
     def abort_transactions(self, leader_epoch: int, now_ms: int) -> None:
-        """Appends a marker for each open transaction.
+        """Appends an abort marker for each open transaction.
 
-        The markers abort them. `leader_epoch` is this cluster's, so that the source's log never
-        seems to continue after the markers.
+        `leader_epoch` is this cluster's, so that the source's log never seems to continue after the
+        markers.
         """
         for producer in list(self.end.transactions.values()):
             marker = encode_end_txn_batch(

@@ -208,8 +208,8 @@ class LeaderLogs:
 
         The announcement fences older leaders. Metadata and the broker are then made to agree on the
         log start, abandoned copies are scheduled for rollback, and the highest remote offset is
-        looked up. `is_ahead` means that no task is waiting for this; a summary without segments is
-        then kept for the first expiration run.
+        looked up. `is_ahead` means that the epoch is started in advance of the partition's tasks; a
+        summary without segments is then kept for the first expiration run.
 
         Returns:
             The log's description from offset 0, or None if raising the log start has outdated it.
