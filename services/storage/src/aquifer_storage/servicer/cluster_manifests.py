@@ -42,6 +42,11 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
     async def ListManifests(
         self, request: pb.ListManifestsRequest, context: object
     ) -> pb.ListManifestsResponse:
+        """Lists the manifests of all clusters.
+
+        With `with_owners`, it also names the clusters that have an owner record, a journal mirror
+        or hand-overs in the store.
+        """
         response = pb.ListManifestsResponse(
             manifests=[
                 pb.StoredManifest(**asdict(manifest)) for manifest in await self._manifests.stored()

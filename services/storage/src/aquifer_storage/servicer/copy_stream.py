@@ -34,9 +34,12 @@ decode_copy_message: Final = decode_chunk_or(
 
 
 class CopyStream:
-    """The messages of one copy: spec, chunks of the parts in order, finish.
+    """Reads the messages of one copy: a spec, the chunks of each part in order, and a finish message.
 
-    The spec is read by `begin`, small parts by `receive`; the log's bytes stay in the stream until
+    A *part* is the log or one of its indexes, and the *small parts* are all but the log. The *spec*
+    has the segment's metadata and each part's size. A chunk here is one message's bytes.
+
+    `begin` reads the spec and `receive` the small parts. The log's bytes stay in the stream until
     `chunks` is iterated, which makes this a `LogSource`. Every method raises `InvalidRequestError`
     for a message out of order or parts that do not match the spec, and `CorruptSegmentError` for a
     chunk that does not match its CRC.
@@ -44,13 +47,18 @@ class CopyStream:
 
     def __init__(self, requests: AsyncIterator[CopyMessage]) -> None:
         self._requests = requests
+        # Messages that have been received but not consumed yet.
         self._early: deque[CopyMessage] = deque()
         self._position = 0
         self._small_parts: dict[pb.SegmentPart.ValueType, int] = {}
         self.size_bytes = 0
 
     async def begin(self) -> RemoteLogSegmentMetadata:
-        """Read the spec."""
+        """Reads and validates the spec, and returns the segment's metadata.
+
+        A client may pack all messages of a copy into the first one, as `whole`. They are then
+        queued.
+        """
         first = await self._next()
         if not isinstance(first, WireChunk) and first.whole.messages:
             self._early.extend(map(_decoded, first.whole.messages))
@@ -64,9 +72,11 @@ class CopyStream:
         return metadata
 
     async def await_data(self) -> None:
-        """Wait for the first bytes of large indexes, so that announcing them reserves no memory.
+        """Waits for the first bytes of large indexes, and queues those messages.
 
-        Other copies reserve little, and receive nothing outside the budget.
+        The caller reserves memory only afterwards, so a client cannot tie up memory by just
+        announcing large indexes. A copy with small indexes returns at once: it reserves little, and
+        so receives nothing outside the memory budget.
         """
         if self.small_bytes <= _EARLY_BYTES or self._early:
             return
@@ -136,6 +146,7 @@ def _decoded(message: CopyMessage) -> CopyMessage:
 
 
 def _checked_sizes(spec: pb.CopySpec) -> dict[pb.SegmentPart.ValueType, int]:
+    """Validates the spec's list of parts, and returns each part's size, in the order of the stream."""
     sizes = {part.part: part.size_bytes for part in spec.parts}
     if len(sizes) != len(spec.parts) or pb.SEGMENT_PART_UNSPECIFIED in sizes:
         raise InvalidRequestError("spec.parts contains a duplicate or unspecified part")
@@ -157,6 +168,10 @@ def _checked_sizes(spec: pb.CopySpec) -> dict[pb.SegmentPart.ValueType, int]:
 def _checked_chunk(
     message: CopyMessage, part: pb.SegmentPart.ValueType, position: int, size_bytes: int
 ) -> bytes | memoryview:
+    """Returns a message's bytes, after checking that they are the next ones of `part` and intact.
+
+    `position` is how much of the part has been received, and `size_bytes` is its declared size.
+    """
     if not isinstance(message, WireChunk) or message.part != part:
         raise InvalidRequestError(
             f"{_name(part)} declares {size_bytes} bytes, but only {position} were received"

@@ -9,7 +9,11 @@ _MAX_CAUSE_LENGTH: Final = 400
 
 
 def causes[N](failed: Mapping[N, AquiferError], *, is_partial_allowed: bool) -> dict[N, str]:
-    """The cause for each object. A caller that takes any response for success gets the first error instead."""
+    """Returns a shortened error message for each object that was not deleted.
+
+    Unless `is_partial_allowed`, it raises the first error instead, because such a client takes any
+    response for success.
+    """
     if failed and not is_partial_allowed:
         raise next(iter(failed.values()))
     return {name: error.message[:_MAX_CAUSE_LENGTH] for name, error in failed.items()}

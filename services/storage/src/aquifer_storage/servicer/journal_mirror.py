@@ -51,6 +51,7 @@ class JournalMirrorServicer(JournalMirrorServiceServicer):
     async def DeleteMirrorObjects(
         self, request: pb.DeleteMirrorObjectsRequest, context: object
     ) -> pb.DeleteMirrorObjectsResponse:
+        """Deletes mirror objects, and reports those that remain; without `allow_partial`, it raises."""
         names = [mirror_object_from_pb(name) for name in request.names]
         failed = await self._mirrors.delete(request.cluster_id, names)
         return pb.DeleteMirrorObjectsResponse(
@@ -63,6 +64,7 @@ class JournalMirrorServicer(JournalMirrorServiceServicer):
     async def ListWalBatches(
         self, request: pb.ListWalBatchesRequest, context: object
     ) -> AsyncIterator[pb.ListWalBatchesResponse]:
+        """Yields pages of a WAL file's partitions, each with the placeholders of its batches."""
         address = WalAddress(wal_namespace(request.cluster_id), WalFileId.parse(request.name))
         sections = (
             pb.SectionBatches(topic_id_partition=tip_to_pb(partition), placeholders=placeholders)

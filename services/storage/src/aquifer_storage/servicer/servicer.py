@@ -66,6 +66,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def FetchLogSegment(
         self, request: pb.FetchLogSegmentRequest, context: Context
     ) -> AsyncIterator[pb.FetchLogSegmentResponse]:
+        """Streams a byte range of a segment's log, in messages that each carry their position."""
         metadata = convert.segment_metadata_from_pb(request.metadata)
         end = request.end_position if request.HasField("end_position") else None
         position = request.start_position
@@ -81,7 +82,8 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def FetchRecords(
         self, request: pb.FetchRecordsRequest, context: Context
     ) -> AsyncIterator[pb.FetchRecordsResponse]:
-        following = (
+        """Streams whole batches from an offset on, in messages that each carry their log position."""
+        next_segment = (
             convert.segment_metadata_from_pb(request.next_segment, "next_segment")
             if request.HasField("next_segment")
             else None
@@ -92,7 +94,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
                 request.fetch_offset,
                 request.max_bytes,
                 min_one_batch=request.min_one_batch,
-                next_segment=following,
+                next_segment=next_segment,
             )
         ) as pieces:
             async for start, data in pieces:
@@ -102,6 +104,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def FetchIndex(
         self, request: pb.FetchIndexRequest, context: Context
     ) -> AsyncIterator[pb.FetchIndexResponse]:
+        """Streams an index. With `for_seeking`, the offset index has each chunk's first offset."""
         metadata = convert.segment_metadata_from_pb(request.metadata)
         index_type = convert.index_type_from_pb(request.index_type)
         if request.for_seeking and index_type is IndexType.OFFSET:
@@ -121,8 +124,14 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def DeleteRemains(
         self, request: pb.DeleteRemainsRequest, context: Context
     ) -> pb.DeleteRemainsResponse:
+        """Deletes a partition's objects that metadata does not list.
+
+        With `superseded`, the partition is live, and only data whose offsets other segments have
+        goes.
+        """
         partition = convert.tip_from_pb(request.topic_id_partition)
-        if remains := self._remains:  # Without the metadata service, nothing proves them unwanted.
+        # Without a metadata service this is None, because nothing could prove an object unwanted.
+        if remains := self._remains:
             await (remains.delete_superseded if request.superseded else remains.delete)(partition)
         return pb.DeleteRemainsResponse()
 
@@ -143,25 +152,29 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def ListStoredSegments(
         self, request: pb.ListStoredSegmentsRequest, context: Context
     ) -> AsyncIterator[pb.ListStoredSegmentsResponse]:
+        """Streams the segments in the store, one per message or, with `in_bulk`, in batches.
+
+        If some manifests are corrupt, all other segments are sent before the error.
+        """
         if not (request.in_bulk and self._bulk_listing):
             async for stored, owner in self._storage.list_owned_segments(request.prefix):
                 yield _listed(stored, owner)
             return
-        batch, size_bytes = pb.ListStoredSegmentsResponse(), 0
+        response, size_bytes = pb.ListStoredSegmentsResponse(), 0
         try:
             async with aclosing(self._bulk_listing.list(request.prefix)) as listing:
                 async for found in listing:
-                    batch.batch.append(_listed(found.stored_segment(), found.manifest.owner))
-                    size_bytes += batch.batch[-1].ByteSize()
+                    response.batch.append(_listed(found.stored_segment(), found.manifest.owner))
+                    size_bytes += response.batch[-1].ByteSize()
                     if size_bytes >= _BATCH_BYTES:
-                        yield batch
-                        batch, size_bytes = pb.ListStoredSegmentsResponse(), 0
+                        yield response
+                        response, size_bytes = pb.ListStoredSegmentsResponse(), 0
         except CorruptSegmentError:
             if size_bytes:
-                yield batch
+                yield response
             raise
         if size_bytes:
-            yield batch
+            yield response
 
     async def RewrapSegment(
         self, request: pb.RewrapSegmentRequest, context: Context
@@ -196,8 +209,10 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def WaiveSafeguard(
         self, request: pb.WaiveSafeguardRequest, context: Context
     ) -> pb.WaiveSafeguardResponse:
+        """Stops requiring a safeguard, such as encryption, of the processes that write to the store."""
         if request.safeguard not in set(Safeguard):
             raise InvalidRequestError(f"the safeguard must be one of {', '.join(Safeguard)}")
+        # Only a read-only service has no safeguards.
         if (safeguards := self._storage.safeguards) is None:
             refuse_write()
         await self._storage.require_identity()

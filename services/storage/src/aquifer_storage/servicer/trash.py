@@ -28,17 +28,21 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
     async def ListTrash(
         self, request: pb.ListTrashRequest, context: object
     ) -> AsyncIterator[pb.ListTrashResponse]:
+        """Streams totals of the trashed segments, one per partition, deletion reason and cluster.
+
+        A page ends only between partitions, so that no total is split.
+        """
         if request.topic:
             check_topic_name(request.topic)
         totals: dict[tuple[str, str, str], pb.TrashedSegments] = {}
         last_folder = ""
         async for entry in self._entries.of_topic(request.topic):
-            folder = entry.keys.log.rpartition("/")[0]
-            if folder != last_folder and len(totals) >= _PAGE:
+            partition_folder = entry.keys.log.rpartition("/")[0]
+            if partition_folder != last_folder and len(totals) >= _PAGE:
                 yield pb.ListTrashResponse(entries=totals.values())
                 totals.clear()
-            last_folder = folder
-            if (key := (folder, entry.reason, entry.cluster_digest)) not in totals:
+            last_folder = partition_folder
+            if (key := (partition_folder, entry.reason, entry.cluster_digest)) not in totals:
                 totals[key] = pb.TrashedSegments(
                     partition=convert.tip_to_pb(self._entries.partition_of(entry)),
                     reason=entry.reason,
@@ -61,6 +65,11 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
     async def CheckTrashRequests(
         self, request: pb.CheckTrashRequestsRequest, context: object
     ) -> pb.CheckTrashRequestsResponse:
+        """Makes this service look at once for restores and erasures that are waiting.
+
+        Raises:
+            PreconditionError: This service is read-only or has no metadata service.
+        """
         if self._wake is None:
             raise PreconditionError(
                 (
@@ -75,9 +84,10 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
 
 
 def _add(total: pb.TrashedSegments, entry: TrashEntry) -> None:
-    """Adds a segment that starts at or after all earlier ones."""
+    """Adds a segment to a total. The segment must start at or after all that were added before."""
     total.segments += 1
     total.stored_bytes += entry.stored_bytes
+    # Segments may overlap, so count only the offsets after the total's end.
     total.offsets += max(0, entry.end_offset - max(total.end_offset, entry.start_offset - 1))
     total.end_offset = max(total.end_offset, entry.end_offset)
     total.first_deleted_ms = min(total.first_deleted_ms, entry.deleted_ms)

@@ -37,11 +37,16 @@ class WalStorageServicer(WalStorageServiceServicer):
     def __init__(self, files: WalFiles, mirrors: JournalMirrors | None = None) -> None:
         self._mirrors = mirrors
         self._files = files
-        self._received_bytes = 0
+        self._received_bytes = 0  # The memory that all uploads hold in received messages.
 
     async def PutWalFile(
         self, request_iterator: AsyncIterator[pb.PutWalFileRequest | WirePiece], context: object
     ) -> pb.PutWalFileResponse:
+        """Receives a WAL file and stores it.
+
+        The first message has the header with the size of each partition's section. The data follows
+        in further messages, unless the first one has all of it as `content`.
+        """
         requests = aiter(request_iterator)
         first = await anext(requests, None)
         if not isinstance(first, pb.PutWalFileRequest) or not first.HasField("header"):
@@ -63,9 +68,11 @@ class WalStorageServicer(WalStorageServiceServicer):
     async def _received(
         self, data: AsyncIterator[memoryview], size_bytes: int
     ) -> AsyncIterator[list[memoryview]]:
-        """Receives a file before it takes an upload slot, so that a stalled sender holds only what it has sent.
+        """Receives a whole file, and counts its memory against the service's limit during the block.
 
-        Stops as soon as `WalFiles.put` is certain to refuse the file.
+        That happens before the file takes an upload slot, so that a stalled sender holds only what
+        it has sent. Receiving stops as soon as `WalFiles.put` is certain to refuse the file: if the
+        declared `size_bytes` is zero or too large, or the data exceeds it.
         """
         pieces: list[memoryview] = []
         data_bytes = held_bytes = 0
@@ -98,6 +105,7 @@ class WalStorageServicer(WalStorageServiceServicer):
     async def ScanWalFiles(
         self, request: pb.ScanWalFilesRequest, context: object
     ) -> AsyncIterator[pb.ScanWalFilesResponse]:
+        """Streams a cluster's WAL files, one per message or, with `in_pages`, many per message."""
         page = pb.ScanWalFilesResponse()
         async for file in self._files.scan(request.cluster_id):
             if not request.in_pages:
@@ -123,6 +131,7 @@ class WalStorageServicer(WalStorageServiceServicer):
     async def DeleteWalFiles(
         self, request: pb.DeleteWalFilesRequest, context: object
     ) -> pb.DeleteWalFilesResponse:
+        """Deletes WAL files, and reports those that remain; without `allow_partial`, it raises."""
         failed = await self._files.delete(
             [_address(request.cluster_id, name) for name in dict.fromkeys(request.names)]
         )
@@ -142,16 +151,20 @@ class WalStorageServicer(WalStorageServiceServicer):
 
 
 def _section_sizes(header: pb.WalFileHeader) -> list[tuple[TopicIdPartition, int]]:
-    topics: dict[tuple[str, str], bytes] = {}
+    """Returns the partition and size of each section in a header, validating each topic once."""
+    raw_topic_ids: dict[tuple[str, str], bytes] = {}
     sizes = []
     for section in header.sections:
-        named = section.topic_id_partition
-        key = named.topic_id, named.topic
-        if (topic_id := topics.get(key)) is None:
-            topic_id = topics[key] = tip_from_pb(named).topic_id.raw
-            # Metadata could not record such a file, so it would never be deleted.
-            bounds.check_topic_names(key[1])
-        sizes.append((shared_partition(topic_id, key[1], named.partition), section.size_bytes))
+        partition = section.topic_id_partition
+        id_and_name = partition.topic_id, partition.topic
+        if (topic_id := raw_topic_ids.get(id_and_name)) is None:
+            topic_id = raw_topic_ids[id_and_name] = tip_from_pb(partition).topic_id.raw
+            # Metadata could not record a file with an invalid topic name, so the file would never
+            # be deleted.
+            bounds.check_topic_names(id_and_name[1])
+        sizes.append(
+            (shared_partition(topic_id, id_and_name[1], partition.partition), section.size_bytes)
+        )
     return sizes
 
 

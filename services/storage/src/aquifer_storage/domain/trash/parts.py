@@ -93,11 +93,12 @@ async def copy_parts(
         if not (offsets := without([range(source.start_offset, part.end_offset + 1)], part.final)):
             continue
         target, end_offset = wanted.partition(partition), offsets[-1][-1]
-        if source.topic_id_partition != target and any(
+        is_already_restored = source.topic_id_partition != target and any(
             copy.topic_id_partition == target
             and copy.start_offset <= source.start_offset <= end_offset <= copy.end_offset
             for copy in target_segments
-        ):
+        )
+        if is_already_restored:
             continue
         try:
             copy = await _copy(storage, replace(part, end_offset=end_offset), target, wanted.owner)

@@ -1,6 +1,10 @@
 """Erases segments from the trash, when their time is up or an operator asks.
 
-A purge and a restore both begin by creating a mark at the segment's manifest key, so only one of them gets the data.
+An *entry* is the trash's object for one deleted segment. A restored segment uses the data objects
+of a deleted one, its *origin*, and a *pin* in the trash protects that data.
+
+A purge and a restore both begin by creating a *mark*, a small object at the segment's manifest key,
+so only one of them gets the data.
 """
 
 import asyncio
@@ -54,7 +58,7 @@ class TrashPurge:
     async def repair_pins(self) -> None:
         """Pins the data of all restored segments, once per process.
 
-        A replica of the bucket can have their manifests without the pins.
+        A replica of the bucket can have the manifests of restored segments without their pins.
         """
         async with self._repairing:
             if self._has_repaired:
@@ -71,22 +75,22 @@ class TrashPurge:
         self._due_ms = min(self._due_ms, entry.kept_until_ms)
 
     async def erase_due(self) -> int:
-        """Erases what is due by this process's clock and by the store's, and returns the number of
-        segments.
+        """Erases the entries whose time is up, and returns the number of segments erased.
 
-        It makes no request until an entry that it knows is due. After a pass it rests a millisecond
-        for each entry, so that the listings of a large trash stay rare.
+        An entry must be due both by this process's clock and by the store's. No request is made
+        until a known entry is due, or an hour after the last pass. After a pass it rests a
+        millisecond for each entry that stays, so that the listings of a large trash stay rare.
 
         Raises:
-            AquiferError: A request failed. The other entries were tried.
+            AquiferError: A request failed. The other entries were still tried.
         """
         now_ms = self._clock.now_ms()
         if now_ms < self._due_ms or self._clock.monotonic_s() < self._rests_until_s:
             return 0
-        self._due_ms, waiting = now_ms + _LOOK_AGAIN_MS, 0
+        self._due_ms, not_due_count = now_ms + _LOOK_AGAIN_MS, 0
 
         async def due() -> AsyncIterator[TrashEntry]:
-            nonlocal waiting
+            nonlocal not_due_count
             store_ms: int | None = None
             async for entry in self._entries.of_topic():
                 if entry.kept_until_ms <= now_ms:
@@ -94,16 +98,16 @@ class TrashPurge:
                     if entry.modified_ms + entry.keep_ms <= store_ms:
                         yield entry
                         continue
-                waiting += 1
+                not_due_count += 1
                 self.expect(entry)
 
         try:
             return (await self.erase(due(), awaits_restores=True))[0]
         except BaseException:
-            self._due_ms = 0
+            self._due_ms = 0  # The pass is incomplete, so the next call must list again.
             raise
         finally:
-            self._rests_until_s = self._clock.monotonic_s() + waiting / 1000
+            self._rests_until_s = self._clock.monotonic_s() + not_due_count / 1000
 
     async def erase(
         self, entries: AsyncIterator[TrashEntry], *, awaits_restores: bool = False
@@ -111,10 +115,11 @@ class TrashPurge:
         """Erases entries now. Returns the number of segments whose data is gone, and their bytes.
 
         Args:
-            awaits_restores: Leave for a while those whose restore has begun.
+            awaits_restores: Skip an entry whose restore has begun, for up to an hour after it is
+                due.
 
         Raises:
-            AquiferError: A request failed. The other entries were tried.
+            AquiferError: A request failed. The other entries were still tried.
         """
 
         async def attempt(entry: TrashEntry) -> TrashEntry | AquiferError | None:
@@ -139,27 +144,40 @@ class TrashPurge:
         return segments, stored_bytes
 
     async def _erase(self, entry: TrashEntry, awaits_restores: bool) -> bool:
-        keys, own_keys = entry.keys, self._entries.all_keys_of(entry)
+        """Erases one entry with its segment's data, and returns whether any data was deleted.
+
+        Only the entry is deleted if a live or restored segment still uses the data. Nothing is
+        deleted while it is too early to tell.
+        """
+        keys, entry_keys = entry.keys, self._entries.all_keys_of(entry)
         if entry.is_pinned and await self._entries.other_holder(keys):
-            await self._objects.delete(own_keys)
+            await self._objects.delete(entry_keys)
             return False
-        is_marked = await self._objects.create(keys.manifest, _MARK)
-        if not (is_unwanted := is_marked or await self._is_unwanted(entry, awaits_restores)):
-            if is_unwanted is False:
-                await self._objects.delete(own_keys)
+        has_created_mark = await self._objects.create(keys.manifest, _MARK)
+        if not (may_erase := has_created_mark or await self._is_unwanted(entry, awaits_restores)):
+            if may_erase is False:  # None means undecided, so the entry stays.
+                await self._objects.delete(entry_keys)
             return False
         if entry.was_restored:
+            # The segment had itself been restored, so its data is its origin's.
             _, _, manifest = await self._entries.read(entry)
             origin = manifest and self._keys.of(manifest.data_metadata)
             data_keys = await self._entries.held_keys(origin, keys) if origin else []
         else:
-            pins = [self._entries.pin_of(keys)] if entry.is_pinned or not is_marked else []
+            pins = [self._entries.pin_of(keys)] if entry.is_pinned or not has_created_mark else []
             data_keys = [keys.log, keys.indexes, *pins]
-        await self._objects.delete([*data_keys, *own_keys, keys.manifest])
+        await self._objects.delete([*data_keys, *entry_keys, keys.manifest])
         return bool(data_keys)
 
     async def _is_unwanted(self, entry: TrashEntry, awaits_restores: bool) -> bool | None:
-        """Whether a segment that has an object at its manifest key may be erased; None if it is too early to say."""
+        """Decides, from the object found at a segment's manifest key, whether its data may be erased.
+
+        Returns:
+            True for the mark of a purge or a failed copy, or of a restore that is not waited for.
+                False for a manifest, an unreadable object, or the mark of a completed restore. None
+                if it is too early to say: the object has just gone, or a restore may still be
+                running.
+        """
         key = entry.keys.manifest
         try:
             data = await self._objects.get(key)
@@ -173,5 +191,5 @@ class TrashPurge:
             return True
         if await self._entries.is_live_or_trashed(keys_of_manifest(self._keys.prefix + target)):
             return False
-        is_abandoned = self._clock.now_ms() > entry.kept_until_ms + _RESTORE_TAKES_MS
-        return is_abandoned or not awaits_restores or None
+        is_restore_abandoned = self._clock.now_ms() > entry.kept_until_ms + _RESTORE_TAKES_MS
+        return is_restore_abandoned or not awaits_restores or None

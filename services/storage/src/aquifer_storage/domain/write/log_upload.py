@@ -26,17 +26,18 @@ class ConcurrentCopyError(ConcurrentUpdateError):
 class LogUpload:
     """Uploads one object from a sequential stream.
 
-    An async context manager. On an error it waits for parts in flight, releases all buffers and aborts the
-    upload. `is_visible` then indicates whether the object may exist, and `is_confirmed` whether the store
-    confirmed its bytes.
+    It is an async context manager. On an error it waits for the parts in flight and releases all
+    buffers, and the caller then calls `abort`. `is_visible` tells whether the object may exist, and
+    `is_confirmed` whether the store confirmed its checksum.
 
     Args:
-        max_size_bytes: upper bound of the object's size.
-        budget: memory budget shared by all uploads.
-        speed: decides how many parts are in flight, unless the options fix that.
-        replaces: whether an earlier copy's object of the same size has the same bytes, so that overwriting it is safe.
-        is_copied: called if the object exists, to check whether that copy finished. None means
-            that it did not.
+        max_size_bytes: An upper bound of the object's size.
+        budget: The memory budget that all uploads share.
+        speed: Decides how many parts are in flight, unless the options fix that.
+        replaces: Whether an earlier copy's object of the same size has the same bytes, so that
+            overwriting it is safe.
+        is_copied: Called if the object already exists, and returns whether the copy that wrote it
+            has finished. If it is None, that copy counts as unfinished.
     """
 
     def __init__(
@@ -58,7 +59,7 @@ class LogUpload:
         self._speed = speed
         self._replaces = replaces
         self._is_copied = is_copied
-        self._end = b""
+        self._end = b""  # The last `_END_BYTES` bytes that were appended.
         self.is_single = max_size_bytes <= options.single_put_max_bytes
         self._buffer_bytes = max_size_bytes if self.is_single else options.part_size_bytes
         self._buffer: PartBuffer | None = None
@@ -90,9 +91,11 @@ class LogUpload:
                 self._buffer = None
 
     async def make_room(self) -> None:
-        """Wait until there is a buffer with free space, which needs budget and a slot for the previous part.
+        """Waits until there is a buffer with free space.
 
-        Call it before receiving bytes, so that none are held while waiting.
+        A full buffer is first sent as a part, which may wait for parts in flight. A new buffer may
+        wait for the memory budget. Call it before receiving bytes, so that none are held while
+        waiting.
         """
         if self._buffer is not None and self._buffer.is_full:
             await self._send_part()
@@ -100,32 +103,35 @@ class LogUpload:
             self._buffer = await self._budget.acquire(self._buffer_bytes)
 
     async def append(self, pieces: list[Buffer]) -> None:
-        """Append bytes, consuming the list; waits like `make_room`."""
+        """Copies the pieces into the upload's buffers, waiting for free space as necessary.
+
+        It empties the list, so that each piece's memory can be freed once it is copied.
+        """
         pieces.reverse()
         while pieces:
             rest = memoryview(pieces.pop())
             while rest:
                 await self.make_room()
-                taken = self._fill(rest)
-                self._end = (self._end + bytes(rest[:taken][-_END_BYTES:]))[-_END_BYTES:]
-                self.stored_bytes += taken
-                rest = rest[taken:]
+                copied_bytes = self._fill(rest)
+                self._end = (self._end + bytes(rest[:copied_bytes][-_END_BYTES:]))[-_END_BYTES:]
+                self.stored_bytes += copied_bytes
+                rest = rest[copied_bytes:]
 
     async def complete(self, sha256: str | None = None) -> None:
-        """Send the rest and make the object visible.
+        """Sends the remaining bytes and makes the object visible.
 
         Args:
-            sha256: hex SHA-256 of all bytes, where it is known.
+            sha256: The hex SHA-256 of all bytes, if it is known.
 
         Raises:
-            ConcurrentCopyError: another copy was finished, or has made an object with different
-                content.
+            ConcurrentCopyError: Another copy has finished, or has written different content.
         """
         if self._upload is not None:
             if self._buffer is not None and self._buffer.filled_bytes:
                 await self._send_part()
             self._slots.resize(1)
             await self._slots.acquire()  # granted once no part is in flight
+        # Set before the request, because one that fails may still have created the object.
         self.is_visible = True
         if not await self._make_visible(sha256) and not await self._accepts_existing():
             self.is_visible = False
@@ -149,12 +155,15 @@ class LogUpload:
         return bool(written)
 
     async def _accepts_existing(self) -> bool:
-        """Whether the existing object is acceptable: our own write with a lost response, or identical bytes.
+        """Returns whether the object that already exists can count as this upload's.
 
-        A copy with different compression or encryption has a different size or content and must not be
-        overwritten, since it may be about to finish. For multipart uploads, comparing the end suffices, as
-        the store confirmed each part. A single-request object is unconfirmed, so it is compared, or rewritten
-        where that is safe.
+        It can if it is our own write whose response was lost, or has identical bytes. A copy with
+        different compression or encryption has a different size or content, and must not be
+        overwritten, since that copy may be about to finish.
+
+        For a multipart upload it suffices to compare the last bytes, because the store confirmed
+        each part. The store has not confirmed a single-request object, so that is compared in full,
+        or rewritten where overwriting is safe.
         """
         if self._is_copied is not None and await self._is_copied():
             return False
@@ -170,7 +179,10 @@ class LogUpload:
         return True
 
     async def _send_part(self) -> None:
-        """Begin to send the full buffer, when a slot is free."""
+        """Starts sending the current buffer as the next part, once few enough parts are in flight.
+
+        The first call begins the multipart upload.
+        """
         if self._upload is None:
             self._upload = await self._objects.start_upload(self._key, self._buffer_bytes)
         self._slots.resize(self._options.parallel_parts or self._speed.parallel_parts())
@@ -179,7 +191,8 @@ class LogUpload:
         if buffer is not None:
             self._parts += 1
             part = self._tasks.create_task(self._upload.put_part(self._parts, buffer.data))
-            # A task that is cancelled before it began runs none of its own cleanup.
+            # A callback frees the buffer, because a task that is cancelled before it has begun runs
+            # no cleanup of its own.
             part.add_done_callback(lambda _: self._sent(buffer))
 
     def _sent(self, buffer: PartBuffer) -> None:
@@ -188,7 +201,7 @@ class LogUpload:
 
 
 def _most_informative(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Return the most informative error, preferring Aquifer's and unwrapping groups."""
+    """Returns the first `AquiferError` in a group and its subgroups, or else the first error."""
     flat = [
         _most_informative(error) if isinstance(error, BaseExceptionGroup) else error
         for error in group.exceptions

@@ -1,8 +1,9 @@
 """Deletes the objects of a segment, on proof that Aquifer wrote them.
 
 Metadata may describe segments of another plugin, and Aiven's plugin stores `.log` and `.indexes`
-under exactly our keys. The proof is an object's stamp or, for unstamped objects (such as those
-copied without their metadata), our manifest beside them.
+under exactly our keys. The proof is an object's *stamp*, the user metadata that Aquifer adds to
+every write. For unstamped objects, such as those copied without their metadata, it is our manifest
+beside them. For a multipart upload it is a *claim*, an object that a copy writes beforehand.
 
 Stored by 0.1.0: objects without a stamp.
 """
@@ -34,12 +35,10 @@ class SegmentDeleter:
         self._claims = claims
 
     async def delete(self, keys: SegmentKeys, *, is_whole: bool = False) -> bool:
-        """Delete a segment's objects and abort its uploads; returns whether any were ours.
+        """Deletes a segment's objects and aborts its uploads. Returns whether any were ours.
 
-        Idempotent.
-
-        `is_whole` says that its manifest was seen. Its upload has then ended, and a stray second
-        one is left to the sweep.
+        It is idempotent. `is_whole` says that the caller has seen the segment's manifest. The
+        upload has then ended, so none is aborted; a stray second upload is left to the sweep.
         """
         is_ours = await self._delete_objects(keys)
         if is_whole:
@@ -49,26 +48,37 @@ class SegmentDeleter:
         return False
 
     async def _delete_objects(self, keys: SegmentKeys) -> bool:
+        """Deletes a segment's objects if they are provably ours, and returns whether any of ours existed.
+
+        A stamped log proves it for all of them. If an object is found unstamped, our manifest must
+        exist.
+        """
+        # By key: True if stamped, False if unstamped, and None if the object does not exist.
         stamps = {keys.log: await self._objects.is_stamped(keys.log)}
         if not stamps[keys.log]:
             for key in (keys.indexes, keys.manifest):
                 stamps[key] = await self._objects.is_stamped(key)
         unstamped = [key for key, is_stamped in stamps.items() if is_stamped is False]
         if not unstamped:
-            # The manifest is deleted twice: a concurrent copy or rewrap may write it after its first deletion.
+            # The manifest is deleted first and again last, because a concurrent copy or rewrap may
+            # write it in between.
             await self._objects.delete([*keys.all, keys.manifest])
             return any(stamps.values())
         if not await has_our_manifest(self._objects, keys):
             logger.warning("unproven_objects_kept", objects=len(unstamped), examples=unstamped)
             return False
-        # The mark hides the segment, and preserves the proof if this deletion is interrupted.
+        # A marker in place of the manifest hides the segment, and preserves the proof if this
+        # deletion is interrupted.
         await self._objects.put(keys.manifest, encode_abandoned("deleted"))
         await self._objects.delete([keys.indexes, keys.log, keys.manifest])
         return True
 
 
 async def has_our_manifest(objects: ObjectStore, keys: SegmentKeys) -> bool:
-    """Whether a segment has our manifest, or the mark of our failed copy or interrupted deletion."""
+    """Returns whether a segment has our manifest, or a marker that also proves it to be ours.
+
+    The marker of a failed copy or an interrupted deletion is such a proof, but the sweep's is not.
+    """
     try:
         data = await objects.get(keys.manifest)
         decode_manifest(data, keys.manifest)

@@ -2,9 +2,12 @@
 
 A copy can race with a deletion, so it checks that its log still exists after it has written the
 manifest, even when it is cancelled. A process that is killed before that check can leave a manifest
-without data. A scrub finds it; the sweep keeps it, because a log that is restored from a backup
-needs it. An index bundle is never overwritten, because replicas with different chunk sizes make
-different ones.
+without data. A scrub finds such a manifest. The sweep keeps it, because a log that is restored from
+a backup needs it.
+
+The *index bundle* is a segment's indexes and chunk table, concatenated. It is never overwritten,
+because services with different chunk sizes make different bundles. A failed copy leaves a *marker*
+at the manifest's key, which fails any other copy of the same segment id.
 """
 
 import asyncio
@@ -102,9 +105,10 @@ class SegmentWriter:
     def room(
         self, metadata: RemoteLogSegmentMetadata, small_bytes: int
     ) -> AbstractAsyncContextManager[None]:
-        """Hold budget for a copy's memory other than buffers: its indexes and other small parts, and one chunk.
+        """Returns a context that reserves a copy's memory, apart from its upload buffers.
 
-        After the log is uploaded, the chunk's share is reused to encrypt and join the index bundle.
+        That is `small_bytes`, the size of the indexes and other small parts, and one chunk. After
+        the log is uploaded, the chunk's share is reused to encrypt and join the index bundle.
         """
         topic = self._options.of_topic(metadata.topic_id_partition.topic)
         chunk_bytes = min(metadata.segment_size_bytes, topic.chunk_size_bytes)
@@ -117,10 +121,12 @@ class SegmentWriter:
         data: LogSegmentData,
         owner: SegmentOwner | None = None,
     ) -> CopyResult:
-        """Copy a segment whose memory is reserved; see `RemoteStorageManager.copy_log_segment_data`.
+        """Copies a segment, or returns the result of an earlier successful copy with the same id.
+
+        The caller must have reserved memory with `room`.
 
         Raises:
-            ConcurrentUpdateError: an earlier copy of the same segment id failed.
+            ConcurrentUpdateError: An earlier copy of the same segment id failed.
         """
         _check_size(metadata, data.log_segment)
         check_indexes(metadata, data)
@@ -129,6 +135,7 @@ class SegmentWriter:
             copied = await self._manifests.find(metadata) if needs_lookup else None
             if copied is None:
                 return await self._copy(metadata, data, owner)
+            # The log is not needed, but its stream is still read to the end.
             async for _ in data.log_segment.chunks():
                 pass
             logger.info("segment_was_copied_before", segment_id=str(metadata.segment_id))
@@ -140,7 +147,10 @@ class SegmentWriter:
             return await self._rewrapper.rewrap(metadata)
 
     async def delete(self, metadata: RemoteLogSegmentMetadata) -> bool:
-        """Move a segment to the trash, or else erase it; see `SegmentDeleter.delete`."""
+        """Moves a segment to the trash, or erases it if the trash does not keep it.
+
+        Returns whether the store had objects of the segment that Aquifer wrote.
+        """
         keys = self._keys.of(metadata)
         async with self._locks.hold(metadata.segment_id):
             self._manifests.forget(metadata)
@@ -159,9 +169,11 @@ class SegmentWriter:
         await self._cleanups.drain()
 
     def _may_skip_lookup(self, metadata: RemoteLogSegmentMetadata) -> bool:
-        """Whether to skip the lookup of the manifest, and let the conditional write of the log detect an earlier copy.
+        """Returns whether a copy may start without first looking for an existing manifest.
 
-        A repeated copy then uploads needlessly, so the log must be small, and copies must be byte-identical.
+        The conditional write of the log then detects an earlier copy. A repeated copy uploads
+        needlessly in that case, so the log must be small. All copies must also be byte-identical,
+        which means neither compressed nor encrypted.
         """
         largest_bytes = min(_SKIP_LOOKUP_MAX_BYTES, self._options.single_put_max_bytes)
         return metadata.segment_size_bytes <= largest_bytes and self._transforms.is_identity(
@@ -171,6 +183,11 @@ class SegmentWriter:
     async def _copy(
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData, owner: SegmentOwner | None
     ) -> CopyResult:
+        """Uploads the log, then writes the index bundle and the manifest, all within the deadline.
+
+        If another copy of the same segment wrote first, it returns that copy's result. After any
+        other failure or a cancellation, it deletes what it wrote.
+        """
         keys = self._keys.of(metadata)
         topic = self._options.of_topic(metadata.topic_id_partition.topic)
         transform = await self._transforms.begin(metadata)
@@ -235,10 +252,10 @@ class SegmentWriter:
             )
 
     async def _check_still_there(self, copied: StoredManifest) -> None:
-        """Withdraw a manifest whose log another process has deleted meanwhile.
+        """Deletes the new manifest and raises if another process has deleted the log meanwhile.
 
-        A deletion removes the manifest, the log, then the manifest again, so if it missed this manifest the
-        log is gone. Another copy's cleanup never deletes a log that has a manifest.
+        A deletion removes the manifest, the log, and then the manifest again. So if it missed this
+        manifest, the log is gone. Another copy's cleanup never deletes a log that has a manifest.
         """
         if await self._withdraw_if_log_missing(copied.keys):
             raise ConcurrentUpdateError(
@@ -263,13 +280,17 @@ class SegmentWriter:
         *,
         owner: SegmentOwner | None,
     ) -> StoredManifest:
-        """Write the index bundle, and then the manifest, which makes the segment count as copied."""
+        """Writes the index bundle and then the manifest, which makes the segment count as copied.
+
+        A small bundle goes inside the manifest. Without `owner`, metadata is asked who owns the
+        topic.
+        """
         if index_bytes(data) <= self._options.manifest_bundle_max_bytes:
             bundle = build_bundle(metadata, data, table, transform)
         else:
             bundle = await self._threads.run(build_bundle, metadata, data, table, transform)
-        is_small = len(bundle.data) <= self._options.manifest_bundle_max_bytes
-        if not is_small:
+        is_bundle_inline = len(bundle.data) <= self._options.manifest_bundle_max_bytes
+        if not is_bundle_inline:
             await self._write_bundle(self._keys.of(metadata).indexes, bundle.data)
         if owner is None and self._owner:
             owner = await self._owner.of_topic(metadata.topic_id_partition.topic_id)
@@ -284,7 +305,7 @@ class SegmentWriter:
                     codec=transform.codec,
                 ),
                 parts=bundle.parts,
-                bundle=bundle.data if is_small else None,
+                bundle=bundle.data if is_bundle_inline else None,
                 writer_version=self._writer_version,
                 encryption=await self._transforms.envelope_of(transform),
                 owner=owner,
@@ -300,13 +321,13 @@ class SegmentWriter:
         return copied
 
     async def _write_bundle(self, key: str, data: bytes) -> None:
-        """Write the bundle unless it exists.
+        """Writes the index bundle's object, or accepts an existing one with the same bytes.
 
-        A replica with different settings chunks the same log differently. Overwriting its bundle would
-        corrupt its copy, whose manifest may already exist.
+        A service with different settings chunks the same log differently. Overwriting its bundle
+        would corrupt its copy, whose manifest may already exist.
 
         Raises:
-            ConcurrentCopyError: there is another one.
+            ConcurrentCopyError: A different bundle exists.
         """
         if await self._objects.create(key, data):
             return
@@ -315,10 +336,11 @@ class SegmentWriter:
             raise ConcurrentCopyError(f"another copy has written {key}")
 
     async def _clean_up(self, metadata: RemoteLogSegmentMetadata, upload: LogUpload) -> None:
-        """Delete what a failed copy wrote, unless another copy of the same id has succeeded.
+        """Deletes what a failed copy wrote, unless another copy of the same id has succeeded.
 
-        This may delete what another copy has just written, so no copy may succeed afterwards: the marker at
-        the manifest's key stays until the caller deletes the segment or it is swept.
+        This may delete what another copy has just written, so no copy may succeed afterwards. A
+        marker at the manifest's key ensures that. It stays until the caller deletes the segment or
+        the sweep removes it. Errors are only logged.
         """
         try:
             async with asyncio.timeout(self._options.cleanup_timeout_s):
@@ -328,7 +350,9 @@ class SegmentWriter:
                 keys = self._keys.of(metadata)
                 if await self._manifests.abandon(keys, "copy failed"):
                     await self._objects.delete((keys.log, keys.indexes))
-                else:  # possibly written by this copy, which has not checked yet
+                else:
+                    # A manifest exists. This copy may have written it, and failed before it could
+                    # check that the log is still there.
                     await self._withdraw_if_log_missing(keys)
         except Exception as error:  # the copy's own error is the one to raise
             logger.warning(
@@ -350,13 +374,14 @@ def _check_size(metadata: RemoteLogSegmentMetadata, source: LogSource) -> None:
 
 
 def _copy_result(copied: StoredManifest, table: RemoteLogIndex | None = None) -> CopyResult:
+    """Builds a copy's result from its manifest, with the chunk table if given and not too large."""
     manifest = copied.manifest
     if BundlePart.REMOTE_LOG_INDEX not in manifest.parts:
         raise CorruptSegmentError(f"manifest {copied.keys.manifest} has no remote log index")
-    is_returned = table is not None and len(table) <= _MAX_RETURNED_CHUNKS
+    is_table_small_enough = table is not None and len(table) <= _MAX_RETURNED_CHUNKS
     return CopyResult(
         custom_metadata=manifest.custom_metadata,
         stored_bytes=manifest.stored_bytes(copied.size_bytes),
         log_sha256=manifest.log.sha256,
-        remote_log_index=table.encode() if table is not None and is_returned else None,
+        remote_log_index=table.encode() if table is not None and is_table_small_enough else None,
     )

@@ -33,9 +33,10 @@ class UploadClaims:
         return await self._objects.size_bytes(self._claim_key(key)) is not None
 
     async def abort_claimed_before(self, before_ms: int) -> int:
-        """Abort the uploads of older claims and delete those claims; returns the number of uploads.
+        """Aborts the uploads whose claims were written before a time, and deletes those claims.
 
-        A failure is raised after the other claims were tried.
+        Returns the number of aborted uploads. A failure is raised after the other claims were
+        tried.
         """
         aborted = 0
         failure: AquiferError | None = None
@@ -47,7 +48,8 @@ class UploadClaims:
             except RemoteResourceNotFoundError:
                 continue  # swept by another replica
             key = self._key_prefix + content.decode(errors="replace")
-            if self._claim_key(key) == claim.key:
+            content_matches_name = self._claim_key(key) == claim.key
+            if content_matches_name:
                 try:
                     aborted += await self._objects.abort_uploads(key)
                     await self._objects.delete([claim.key])
