@@ -1,7 +1,9 @@
-"""Writes the cluster manifests that requests wait for.
+"""Writes the cluster manifests that requests to the metadata service wait for.
 
-A storage service does this, so that acknowledgements depend on no manager. Listings and deletions
-are kept out of the requests' way.
+The metadata service acknowledges some changes only once the bucket has a manifest with them. It
+gives one storage service at a time the *turn* to write that manifest. A storage service does this,
+so that acknowledgements depend on no manager. Old manifests are listed and pruned in a separate
+loop, so that the waiting requests are rarely delayed by that.
 """
 
 import asyncio
@@ -31,7 +33,10 @@ _IDLE_S: Final = 24 * 3600.0
 
 
 class AwaitedManifestWriter:
-    """Takes turns from the metadata service. Its owner enters `loops`."""
+    """Asks the metadata service for turns, and writes a manifest in each.
+
+    Its owner must enter the context managers in `loops` to start it.
+    """
 
     def __init__(
         self,
@@ -50,9 +55,10 @@ class AwaitedManifestWriter:
         self._manifests = manifests
         self._mirrors = mirrors
         self._require_identity = require_identity
+        # By cluster id, the highest sequence number of a manifest that was seen in the bucket.
         self._sequences: dict[str, int] = {}
-        self._is_listed = False
-        self._unpruned: str | None = None
+        self._has_current_listing = False
+        self._cluster_to_prune: str | None = None
         self._pruning = SupervisedLoop("pruning of manifests", self._prune, interval_s=_IDLE_S)
         self.loops: Final = (
             self._pruning,
@@ -62,6 +68,11 @@ class AwaitedManifestWriter:
         )
 
     async def _take_turn(self) -> None:
+        """Waits a while for a turn. If it gets one, it writes the manifest and ends the turn.
+
+        A failed turn is ended too, with the sequence number 0, so that another writer can take
+        over.
+        """
         claim = self._metadata.claim_manifest_turn.within(_CLAIM_S)
         async with claim.open(stored_sequences=self._sequences) as responses:
             cluster_ids = [turn.cluster_id async for turn in responses]
@@ -75,7 +86,11 @@ class AwaitedManifestWriter:
             await self._metadata.end_manifest_turn.within(_END_S).send(end)
 
     async def _write(self, cluster_id: str) -> int:
-        """Stores a new manifest and returns its sequence number; 0 if another export has overtaken it."""
+        """Exports a new manifest, stores it, and returns its sequence number.
+
+        Returns 0 if another export has overtaken this one. Before storing the manifest, it waits
+        until the journal's mirror in the bucket has caught up with it.
+        """
 
         async def mirror_objects() -> list[MirrorObject]:
             return [name async for name in self._mirrors.objects(cluster_id)]
@@ -87,43 +102,50 @@ class AwaitedManifestWriter:
             )
         async with _deadline(_PUT_S):
             await self._require_identity()
-            if not self._is_listed:
+            if not self._has_current_listing:
                 await self._list()
-        stored = self._sequences.get(cluster_id, 0)
-        exported = await export_manifest(self._metadata, cluster_id, stored, is_awaited=True)
+        stored_sequence = self._sequences.get(cluster_id, 0)
+        exported = await export_manifest(
+            self._metadata, cluster_id, stored_sequence, is_awaited=True
+        )
         if exported is None:
             return 0
         if not exported.data:
             raise UnavailableError("the cluster manifest is too large; see `aquifer status`")
         await exported.await_mirror(mirror_objects, SystemClock())
         sequence = exported.summary.sequence
-        # Until this one is known to be new, the next export must be compared with a fresh listing.
-        self._is_listed = False
+        # If the write fails, or this manifest exists already, the bucket may have manifests that
+        # this process has not seen. The next turn must then list them again.
+        self._has_current_listing = False
         async with _deadline(_PUT_S + len(exported.data) / _PUT_BYTES_PER_S):
-            self._is_listed = await self._manifests.create(cluster_id, sequence, exported.data)
-        if not self._is_listed:
+            self._has_current_listing = await self._manifests.create(
+                cluster_id, sequence, exported.data
+            )
+        if not self._has_current_listing:
             return 0
         self._note(cluster_id, sequence)
-        self._unpruned = cluster_id
+        self._cluster_to_prune = cluster_id
         self._pruning.wake()
         return sequence
 
     async def _prune(self) -> None:
-        """Also lists the manifests at the start, which lets the metadata service notice a database
+        """Deletes a cluster's surplus manifests, a short while after one was written.
+
+        It also lists the manifests at startup, which lets the metadata service notice a database
         that is older than they are.
         """
-        if not self._is_listed:
+        if not self._has_current_listing:
             await self._list()
-        if self._unpruned is not None:
+        if self._cluster_to_prune is not None:
             await asyncio.sleep(_PRUNING_PAUSE_S)
-            cluster_id, self._unpruned = self._unpruned, None
+            cluster_id, self._cluster_to_prune = self._cluster_to_prune, None
             await self._require_identity()
             self._note(cluster_id, await self._manifests.prune(cluster_id))
 
     async def _list(self) -> None:
         for manifest in await self._manifests.stored():
             self._note(manifest.cluster_id, manifest.sequence)
-        self._is_listed = True
+        self._has_current_listing = True
 
     def _note(self, cluster_id: str, sequence: int) -> None:
         self._sequences[cluster_id] = max(sequence, self._sequences.get(cluster_id, 0))
@@ -131,7 +153,10 @@ class AwaitedManifestWriter:
 
 @asynccontextmanager
 async def _deadline(timeout_s: float) -> AsyncIterator[None]:
-    """Ends a wait for the store sooner than its client would, because no other manifest is written meanwhile."""
+    """Limits a wait for the store to `timeout_s`, and then raises `DeadlineExceededError`.
+
+    The store's client would wait longer, and no other manifest is written during a turn.
+    """
     try:
         async with asyncio.timeout(timeout_s):
             yield

@@ -1,4 +1,8 @@
-"""Objects as files under a directory."""
+"""An object store whose objects are files under a directory.
+
+Every write and multipart upload goes to a temporary file in `.uploads` first. A file is *stamped*
+with an extended attribute, which shows that Aquifer wrote it.
+"""
 
 import errno
 import hashlib
@@ -95,8 +99,9 @@ class FilesystemObjectStore:
             yield key
 
     async def abort_stale_uploads(self, older_than_s: float) -> int:
-        """Delete our temporary files that were last written longer ago, by the file system's clock;
-        returns how many.
+        """Deletes Aquifer's temporary files that were last written over `older_than_s` ago.
+
+        Their age is measured by the file system's clock. Returns how many were deleted.
         """
         touched_before_s = await self.store_time_ms() / 1000 - older_than_s
         paths = await self.request(
@@ -168,7 +173,7 @@ class FilesystemObjectStore:
     async def request[T](
         self, operation: str, key: str, call: Callable[[], T], sent_bytes: int = 0
     ) -> T:
-        """Run an operation in a worker thread."""
+        """Runs a blocking operation in a worker thread, records it as a request, and translates its error."""
         with self.totals.record(operation, key, body_bytes=sent_bytes) as record:
             try:
                 answer = await self._threads.run(call)
@@ -179,7 +184,12 @@ class FilesystemObjectStore:
             return answer
 
     def publish(self, temporary: Path, path: Path, *, replace: bool) -> bool:
-        """Sync and rename a file; false if the target exists and may not be replaced. Blocks."""
+        """Makes a temporary file durable and visible at `path`. Blocks.
+
+        With `replace`, the file is renamed over any existing one. Otherwise it is hard-linked,
+        which fails atomically if `path` exists; the result is then False. The loop repeats only if
+        a concurrent deletion has removed the parent directory.
+        """
         _sync(temporary)
         for _ in range(_ATTEMPTS):
             with suppress(FileExistsError, FileNotFoundError):  # deletions remove empty directories
@@ -215,6 +225,7 @@ class FilesystemObjectStore:
         return entries_like(self._temporary, f"{_digest(key)}-*")
 
     def _stale_uploads(self, touched_before_s: float) -> list[Path]:
+        """Returns Aquifer's temporary files that were last written before the given time."""
         stale = []
         for path in entries_like(self._temporary, "*"):
             with suppress(FileNotFoundError):
@@ -223,6 +234,7 @@ class FilesystemObjectStore:
         return stale
 
     def _write(self, key: str, data: Buffer, *, replace: bool = True) -> bool:
+        """Writes an object through a temporary file; returns False if it exists and `replace` is off."""
         path = self._path(key)
         temporary = self._temporary_file(key)
         _make_file(temporary)
@@ -238,6 +250,7 @@ class FilesystemObjectStore:
             return is_file(path) and path.read_bytes() == found and self._write(key, data)
 
     def _unlink(self, path: Path) -> None:
+        """Deletes a file and the directories that this leaves empty, and syncs the first one that stays."""
         path.unlink(missing_ok=True)
         for folder in path.parents:
             if folder == self._root or not _is_removed(folder):
@@ -245,11 +258,15 @@ class FilesystemObjectStore:
                 return
 
     def _find(self, prefix: str) -> list[ObjectInfo]:
+        """Returns the objects whose keys begin with `prefix`, sorted by key.
+
+        It walks the deepest directory that can hold all of them, and skips the temporary files.
+        """
         folder = (self._root / split_key(prefix)).parent if "/" in prefix else self._root
         objects = []
-        for directory, names, files in os.walk(folder, onerror=_fail_listing):
+        for directory, subdirectories, files in os.walk(folder, onerror=_fail_listing):
             if Path(directory) == self._root:
-                names[:] = [name for name in names if name != _TEMPORARY]
+                subdirectories[:] = [name for name in subdirectories if name != _TEMPORARY]
             for name in files:
                 path = Path(directory) / name
                 key = join_key(path.relative_to(self._root).as_posix())
@@ -259,6 +276,7 @@ class FilesystemObjectStore:
         return sorted(objects, key=lambda listed: listed.key)
 
     def _probe(self) -> int:
+        """Writes and deletes an empty file, and returns its modification time in ms."""
         self._temporary.mkdir(parents=True, exist_ok=True)
         probe = self._temporary / f"probe-{uuid4().hex}"
         probe.write_bytes(b"")
@@ -287,14 +305,15 @@ class _FileUpload:
             )
 
     async def complete(self) -> bool:
+        """Publishes the file, and returns False if the object already exists."""
         with self._not_gone():
-            done = await self._store.request(
+            is_created = await self._store.request(
                 "complete_upload",
                 self._key,
                 lambda: self._store.publish(self._path, self._target, replace=False),
             )
-        await self.abort()
-        return done
+        await self.abort()  # Removes the temporary name, which the hard link has left in place.
+        return is_created
 
     async def abort(self) -> None:
         await self._store.request(
@@ -332,7 +351,7 @@ def _fail_listing(error: OSError) -> None:
 
 
 def _is_removed(folder: Path) -> bool:
-    """Remove a directory that is empty."""
+    """Removes a directory if it is empty, and returns whether it is gone."""
     try:
         folder.rmdir()
     except FileNotFoundError:
@@ -359,7 +378,7 @@ def _make_file(path: Path) -> None:
 
 
 def _is_stamped(path: Path) -> bool:
-    path.stat()
+    path.stat()  # Raises if the file does not exist.
     if sys.platform == "linux":
         with _optional_attribute():
             return os.getxattr(path, _STAMP_ATTRIBUTE) == _STAMP
@@ -383,12 +402,13 @@ def _write_at(path: Path, position: int, data: Buffer) -> None:
 
 
 def _read(path: Path, position: int, length_bytes: int | None) -> bytes:
+    """Reads from `position` up to `length_bytes`, or to the end. Past the end, the result is empty."""
     with path.open("rb") as file:
         left_bytes = max(0, os.fstat(file.fileno()).st_size - position)
         if not left_bytes:
             return b""
         file.seek(position)
-        # The read allocates the requested size, even if the file is smaller.
+        # Ask for no more than is left, because `read` allocates the requested size.
         return file.read(left_bytes if length_bytes is None else min(length_bytes, left_bytes))
 
 

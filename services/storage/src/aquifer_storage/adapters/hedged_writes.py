@@ -1,4 +1,8 @@
-"""Writes that a producer waits for: a late one is sent again, on any store."""
+"""Hedges the writes that a producer waits for: a late write is sent again, on any store.
+
+The first response wins, and the other request *loses*. Each hedge costs a token, of which each
+write earns a fraction.
+"""
 
 from collections import defaultdict
 from functools import partial
@@ -39,8 +43,9 @@ class _WriteHedger(Hedger):
 class HedgedWrites:
     """Implements `domain.ports.PromptWriter`.
 
-    A write is compared with others of about its size, and is not sent again if it only shares a
-    slow link with them.
+    Each size class of writes has its own hedger, so a write is late only in comparison with others
+    of about its size. It is not sent again if it is late only because it shares a slow link with
+    other writes.
 
     A write that is cancelled, or has lost, stops sending at once. If the store has all of it by
     then, the object may still appear.
@@ -53,16 +58,20 @@ class HedgedWrites:
         self._transfers = Transfers()
 
     async def create(self, key: str, data: bytes) -> Written:
-        sent: list[Transfer] = []
+        """Writes an object unless it exists, and sends the write a second time if it seems stalled."""
+        attempts: list[Transfer] = []
 
         async def write(timer: ResponseTimer) -> Written:
             with timer, MAY_ARRIVE_LATE.set(True):
                 async with self._transfers.run(len(data), None) as transfer:
-                    sent.append(transfer)
+                    attempts.append(transfer)
                     return await self._objects.create(key, data)
 
+        # Each size class is twice as large as the one before.
         hedger = self._hedgers[(len(data) // _SMALLEST_CLASS_BYTES).bit_length()]
-        return await hedger.run(write, may_hedge=lambda: self._transfers.may_have_stalled(sent[0]))
+        return await hedger.run(
+            write, may_hedge=lambda: self._transfers.may_have_stalled(attempts[0])
+        )
 
     async def close(self) -> None:
         """Waits for the requests that lost. The store stays open."""

@@ -1,4 +1,8 @@
-"""Requests to a store over HTTP: threads, limits, retries, hedging and streaming reads."""
+"""Requests to a store over HTTP: threads, limits, retries, hedging and streaming reads.
+
+A request needs a *permit* of its operation's adaptive concurrency limit, and a connection. A read
+whose response is late is *hedged*: it is sent again, and the first response is used.
+"""
 
 import asyncio
 import time
@@ -91,20 +95,24 @@ class HttpObjectStore[C: BlockingClient](ABC):
     async def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
     ) -> AsyncGenerator[bytes]:
-        """Read adjacent ranges with one request, resuming if it is interrupted."""
+        """Yields adjacent ranges of the given lengths, which it reads with one request.
+
+        If the request is interrupted, a new one resumes with the first range that was not yielded.
+        Ranges past the object's end are empty.
+        """
         retries = Retries(self._retry_timeout_s, self._clock)
-        done = 0
-        while done < len(lengths_bytes):
+        ranges_yielded = 0
+        while ranges_yielded < len(lengths_bytes):
             credentials = self._credentials()
-            start = position + sum(lengths_bytes[:done])
-            ranges = self._read_once(key, start, lengths_bytes[done:], retries.attempt)
+            start = position + sum(lengths_bytes[:ranges_yielded])
+            ranges = self._read_once(key, start, lengths_bytes[ranges_yielded:], retries.attempt)
             try:
                 async with aclosing(ranges):
                     async for data in ranges:
                         yield data
-                        done += 1
+                        ranges_yielded += 1
             except PastEndError:
-                for _ in lengths_bytes[done:]:
+                for _ in lengths_bytes[ranges_yielded:]:
                     yield b""
                 return
             except RemoteStorageUnavailableError as error:
@@ -147,13 +155,14 @@ class HttpObjectStore[C: BlockingClient](ABC):
                 await retries.pause(error, has_new_credentials=has_new_credentials)
 
     async def _put_object(self, key: str, data: Buffer, write: Callable[[C], bool]) -> Written:
-        """Send a write, which returns whether the store has confirmed its checksum.
+        """Runs `write` with retries. `write` returns whether the store has confirmed the checksum.
 
         If a conditional write took effect and its response was lost, the retry fails its own
-        condition. The object's content tells that from a conflict.
+        condition. So a failed condition after a retry counts as a success if the object holds
+        exactly `data`.
 
         Raises:
-            PreconditionFailedByStoreError: the condition does not hold because of another write.
+            PreconditionFailedByStoreError: The condition does not hold because of another write.
         """
         attempts = 0
 
@@ -181,6 +190,7 @@ class HttpObjectStore[C: BlockingClient](ABC):
         sent_bytes: int = 0,
         attempt: int = 1,
     ) -> T:
+        """Makes a request once, with a permit and a connection, and records it in the metrics."""
         async with self._limits.slot(operation, key), self._connections:
             with self.totals.record(
                 operation, key, attempt=attempt, body_bytes=sent_bytes
@@ -196,7 +206,10 @@ class HttpObjectStore[C: BlockingClient](ABC):
     async def _read_once(
         self, key: str, position: int, lengths_bytes: Sequence[int], attempt: int
     ) -> AsyncGenerator[bytes]:
-        """Read ranges with one request."""
+        """Yields adjacent ranges from the body of one hedged GET, without retries.
+
+        A failure while the body is read lowers the concurrency limit of reads.
+        """
         total_bytes = sum(lengths_bytes)
         async with self._read_connections:
             opened = await self._hedger.run(
@@ -215,7 +228,9 @@ class HttpObjectStore[C: BlockingClient](ABC):
                         )
                         record.received(len(data))
                         left_bytes -= len(data)
-                        if not left_bytes:  # the caller need not resume us after the last range
+                        # Release the connection before the last range is yielded, because the
+                        # caller need not resume this generator afterwards.
+                        if not left_bytes:
                             self.speed.downloaded(total_bytes, time.monotonic() - started_s)
                             resources.close()
                         yield data
@@ -226,12 +241,17 @@ class HttpObjectStore[C: BlockingClient](ABC):
     async def _open(
         self, key: str, position: int, size_bytes: int, attempt: int, timer: ResponseTimer
     ) -> _OpenResponse:
-        """Send a GET. The permit is released when the response starts, since the reader sets the pace from then on."""
+        """Sends a GET, and returns its unread body with the resources that the caller must close.
+
+        Those resources hold the connection. The permit is released as soon as the response starts,
+        since the reader sets the pace from then on.
+        """
 
         def send(client: C) -> BaseHTTPResponse:
             with timer:
                 body = client.open(key, position, size_bytes)
-            resources.callback(release, body)  # here, as a cancelled caller gets no result
+            # The release is registered in the thread, because a cancelled caller never gets `body`.
+            resources.callback(release, body)
             return body
 
         with ExitStack() as resources:
@@ -245,8 +265,9 @@ class HttpObjectStore[C: BlockingClient](ABC):
             return _OpenResponse(body, record, resources.pop_all())
 
     def _credentials(self) -> object:
-        """Returns an object that is replaced when the credentials change, so that a rejected
-        request is retried with the new ones.
+        """Returns an object that is replaced whenever the credentials change.
+
+        Callers compare it by identity, to retry a rejected request with the new credentials.
         """
         return None
 

@@ -1,8 +1,9 @@
 """Stops a request that a worker thread is sending, once its caller has been cancelled.
 
-A store cannot act on a request whose body is incomplete, so any request may stop between two
-pieces. After the last piece, the store might still write the object when the caller has already
-cleaned up. Only a caller that allows this is spared the wait for the response.
+A request is sent in pieces. A store cannot act on a request whose body is incomplete, so any
+request may stop between two pieces. After the last piece, the store may still write the object,
+even after the caller has cleaned up. So a cancelled caller waits for the response, unless it has
+set `MAY_ARRIVE_LATE` to accept such a late write.
 """
 
 import socket
@@ -28,36 +29,44 @@ class Interruption:
     def __init__(self) -> None:
         self._may_arrive_late = MAY_ARRIVE_LATE.get()
         self._lock = threading.Lock()
-        self._is_wanted = False
+        self._is_cancelled = False
+        # The connection on which the call has begun to send its current request.
         self._connection: socket.socket | None = None
 
     def trigger(self) -> None:
-        """Stops the call's request as early as is safe."""
+        """Marks the call as cancelled, so that its request stops before the next piece.
+
+        If the write may arrive late, the connection is also shut down at once, which ends the
+        thread's wait for the response.
+        """
         with self._lock:
-            self._is_wanted = True
+            self._is_cancelled = True
             if self._may_arrive_late and (connection := self._connection) is not None:
                 discard_unsent(connection)
                 with suppress(OSError):
-                    # A TLS socket's own method would let the thread go on in plaintext.
+                    # A TLS socket's own `shutdown` would let the thread go on in plaintext.
                     socket.socket.shutdown(connection, socket.SHUT_RDWR)
 
     def before_sending(self, connection: socket.socket) -> None:
-        """Precedes each piece of a request. The first is its head, which only a write that may arrive late gives up.
+        """Stops the request if the call is cancelled. Call it before each piece of a request.
+
+        A request's first piece, its HTTP head, is sent even after a cancellation, unless the write
+        may arrive late.
 
         Raises:
-            ConnectionAbortedError: The request must stop, and its connection be closed.
+            ConnectionAbortedError: The request must stop, and its connection must be closed.
         """
         with self._lock:
-            if self._is_wanted and (self._may_arrive_late or connection is self._connection):
+            if self._is_cancelled and (self._may_arrive_late or connection is self._connection):
                 discard_unsent(connection)
                 raise ConnectionAbortedError("the request was cancelled")
             self._connection = connection
 
     def end_request(self) -> None:
-        """Precedes the closing of the connection, or its use by another call."""
+        """Forgets the connection. Call it before the connection is closed, or used by another call."""
         with self._lock:
             self._connection = None
 
 
 CURRENT: Final[ContextVar[Interruption | None]] = ContextVar("interruption", default=None)
-"""That of the call which runs in this thread."""
+"""The `Interruption` of the call that runs in this thread."""

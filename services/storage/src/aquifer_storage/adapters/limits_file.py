@@ -47,7 +47,8 @@ class LimitsFile:
                 return
             parsed = _LIMITS.validate_python(parse_edited_json(data))
         except ValidationError as error:
-            # Its own text quotes the input, and the path may be that of a file with secrets.
+            # The error's own text would quote the input, and the path may wrongly name a file with
+            # secrets.
             first = error.errors(include_input=False)[0]
             where = ".".join(map(str, first["loc"])) or "the document"
             raise InvalidConfigurationError(

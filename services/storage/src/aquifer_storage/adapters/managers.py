@@ -44,29 +44,33 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         """Make the object store that the properties describe."""
 
     async def configure(self, configs: Mapping[str, str]) -> None:
-        """Reads the properties and makes sure that the store can be used.
+        """Builds the storage from the properties, and checks that the store can be used.
 
         Raises:
-            InvalidConfigurationError: a property is unknown, missing or invalid.
-            RemoteStorageUnavailableError: the store does not respond, or refuses the credentials.
+            InvalidConfigurationError: A property is unknown, missing or invalid.
+            RemoteStorageUnavailableError: The store does not respond, or refuses the credentials.
         """
         properties = Properties(configs)
         objects = self._open_store(properties)
         options = _options(properties)
         key_prefix = properties.text("key.prefix", "")
-        ring_file = properties.text("encryption.key.ring.file", "")
+        key_ring_file = properties.text("encryption.key.ring.file", "")
         properties.refuse_unknown()
-        ring = FileKeyRing(Path(ring_file)) if ring_file else None
-        if ring is not None:
-            await ring.check()
-        has_sse = isinstance(objects, S3ObjectStore) and properties.text("s3.sse", "none") != "none"
+        key_ring = FileKeyRing(Path(key_ring_file)) if key_ring_file else None
+        if key_ring is not None:
+            await key_ring.check()
+        has_server_side_encryption = (
+            isinstance(objects, S3ObjectStore) and properties.text("s3.sse", "none") != "none"
+        )
         self._configured = RemoteStorage(
             objects,
             options=options,
             key_prefix=key_prefix,
             writer_version=__version__,
-            key_ring=ring,
-            safeguards=Safeguards(objects, key_prefix, [Safeguard.SSE] if has_sse else [], ring),
+            key_ring=key_ring,
+            safeguards=Safeguards(
+                objects, key_prefix, [Safeguard.SSE] if has_server_side_encryption else [], key_ring
+            ),
             speed=objects.speed if isinstance(objects, S3ObjectStore) else None,
             claim_uploads=isinstance(objects, S3ObjectStore),
         )
@@ -143,6 +147,7 @@ class S3RemoteStorageManager(PluggedRemoteStorageManager):
     def _open_store(self, properties: Properties) -> ObjectStore:
         credentials_file = properties.text("s3.credentials.file", "") or None
         provider = properties.text("s3.credentials.provider", "static")
+        # A default of None makes the keys required, which they are if nothing else provides them.
         keys_default = None if credentials_file is None and provider == "static" else ""
         return S3ObjectStore(
             S3Options(
@@ -177,6 +182,7 @@ class FilesystemRemoteStorageManager(PluggedRemoteStorageManager):
 
 
 def _options(properties: Properties) -> StorageOptions:
+    """Reads the storage options from the properties, with `StorageOptions`' defaults."""
     default = StorageOptions()
     return StorageOptions(
         chunk_size_bytes=properties.positive("chunk.size.bytes", default.chunk_size_bytes),
@@ -186,6 +192,7 @@ def _options(properties: Properties) -> StorageOptions:
         single_put_max_bytes=properties.positive(
             "single.put.max.bytes", default.single_put_max_bytes
         ),
+        # An unset property gives None, so the default of 1 is never used.
         parallel_parts=properties.positive("parallel.parts", 1)
         if properties.text("parallel.parts", "")
         else None,

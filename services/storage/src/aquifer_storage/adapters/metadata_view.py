@@ -1,4 +1,9 @@
-"""The metadata service over gRPC."""
+"""The storage service's client of the metadata service, over gRPC.
+
+A segment is *live* if metadata records its copy as finished, and *unknown* if the store has it but
+metadata does not. A *disposal* says what to do with a segment that is being deleted. The *binding*
+names the store that the metadata describes.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -65,6 +70,7 @@ class GrpcMetadataView:
         return response.new_store_id
 
     async def owner(self, topic_id: KafkaUuid | None = None) -> OwnerState:
+        """Returns the cluster's identity and state, and whether it has the given topic."""
         response = await self._metadata.describe_owner.within(_OWNER_DEADLINE_S)(
             topic_id="" if topic_id is None else str(topic_id)
         )
@@ -83,7 +89,10 @@ class GrpcMetadataView:
         )
 
     async def sample_wal_files(self) -> list[WalAddress]:
-        """The newest WAL files that are still needed."""
+        """Returns the newest WAL files that are still needed.
+
+        The files of coordinated topics have a namespace of their own.
+        """
         response = await self._metadata.sample_segments(with_coordinated=True)
         return [
             WalAddress(namespace, WalFileId.parse(name))
@@ -105,6 +114,7 @@ class GrpcMetadataView:
         return await self._disposals.answer(segment_id)
 
     async def _ask_disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]:
+        """Returns the disposal of each segment, in order, from one request."""
         response = await self._metadata.get_disposals.within(_OWNER_DEADLINE_S)(
             segment_ids=map(convert.segment_id_to_pb, segment_ids)
         )
@@ -154,44 +164,54 @@ class GrpcMetadataView:
     async def may_be_only_copy(
         self, segment_id: RemoteLogSegmentId, start_offset: int, last: LastBatch | None
     ) -> bool:
-        """Compares the segment's offsets with those of the live segments.
+        """Returns whether an unknown segment may hold records that the log lacks.
 
-        A merged or compacted segment can reach beyond all that a rebuild has found. So one whose
-        end is unknown stays until the log start has passed its start, and then every later offset
-        of the partition counts.
+        That is so if any of its offsets is neither in a live segment nor below the log start.
+        `last` is the segment's last batch, or None if its data cannot be read.
+
+        Without `last`, the segment's end is unknown, and a merged or compacted segment can reach
+        beyond all that a rebuild has found. So the result is True until the log start has passed
+        the segment's start. After that, the segment is assumed to span every later offset of the
+        partition.
         """
-        where = convert.tip_to_pb(segment_id.topic_id_partition)
+        partition = convert.tip_to_pb(segment_id.topic_id_partition)
         try:
             listing = self._metadata.list_remote_log_segments.within(_LISTING_DEADLINE_S)
-            pages = listing.send(log_pb.ListRemoteLogSegmentsRequest(topic_id_partition=where))
-            held = [
+            pages = listing.send(log_pb.ListRemoteLogSegmentsRequest(topic_id_partition=partition))
+            covered = [
                 range(segment.start_offset, segment.end_offset + 1)
                 async for page in pages
                 for segment in page.segments
                 if segment.state == _LIVE and not _may_differ(segment, start_offset, last)
             ]
-            response = await self._metadata.get_earliest_log_offset(topic_id_partition=where)
+            response = await self._metadata.get_earliest_log_offset(topic_id_partition=partition)
             log_start = response.offset
         except RemoteResourceNotFoundError:
             return False  # the partition's deletion has finished
         if last is None and start_offset >= log_start:
             return True
-        held.append(range(log_start))
-        end_offset = last.offset + 1 if last else max(offsets.stop for offsets in held)
-        return bool(without([range(start_offset, end_offset)], held))
+        covered.append(range(log_start))
+        end_offset = last.offset + 1 if last else max(offsets.stop for offsets in covered)
+        return bool(without([range(start_offset, end_offset)], covered))
 
 
 def _may_differ(
     segment: segment_pb2.RemoteLogSegmentMetadata, start_offset: int, last: LastBatch | None
 ) -> bool:
-    """Whether a live segment may have other records than an unknown one, because a rebuild has
-    assigned their offsets again.
+    """Returns whether a live segment may have other records than an unknown one at the same offsets.
+
+    A rebuild can assign offsets again, and raises the leader epochs by `EPOCH_GAP`. So the records
+    may differ if the live segment has such an epoch at the unknown segment's last offset, and the
+    unknown segment's `last` batch has another epoch. Without `last`, the unknown segment's
+    `start_offset` is checked, and its epoch counts as different.
     """
     offset = last.offset if last else start_offset
-    epochs = (epoch for epoch, start in segment.segment_leader_epochs.items() if start <= offset)
-    epoch = max(epochs, default=0)
-    is_same = last is not None and epoch == last.leader_epoch
-    return offset <= segment.end_offset and epoch >= EPOCH_GAP and not is_same
+    epochs = (
+        live_epoch for live_epoch, start in segment.segment_leader_epochs.items() if start <= offset
+    )
+    live_epoch = max(epochs, default=0)
+    has_same_epoch = last is not None and live_epoch == last.leader_epoch
+    return offset <= segment.end_offset and live_epoch >= EPOCH_GAP and not has_same_epoch
 
 
 def _binding(response: pb.GetStoreBindingResponse) -> StoreBinding | None:

@@ -14,14 +14,16 @@ class _Write(NamedTuple):
 
 
 class OpenWrites:
-    """The writes in flight that were sent since the store last answered one.
+    """The writes in flight that were sent since the store last answered a write.
 
-    A write that was overtaken shows no outage.
+    Any answer shows that the store works, so it clears all earlier writes. A write is *given up* if
+    it ends without an answer.
     """
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self._open: dict[Hashable, _Write] = {}
+        # When a write was last given up, and the longest wait of the writes given up recently.
         self._given_up_s = -math.inf
         self._given_up_after_s = 0.0
 
@@ -30,7 +32,7 @@ class OpenWrites:
         self._open[request] = _Write(self._now_s(), size_bytes)
 
     def end(self, request: Hashable, *, is_answered: bool) -> None:
-        """Notes that a write has ended."""
+        """Notes that a write has ended, with an answer of the store or because it was given up."""
         if is_answered:
             self._open.clear()
             self._given_up_after_s = 0.0
@@ -40,9 +42,11 @@ class OpenWrites:
             self._given_up_s = self._now_s()
 
     def stall(self, patience_s: float) -> str | None:
-        """Describes the stall, if a write is overdue.
+        """Returns a description of the stall if a write is overdue; otherwise None.
 
-        A large write gets time for its bytes. After one has timed out, its retry gets none.
+        A write is overdue after `patience_s`, plus the time for its bytes on a slow link. If a
+        write was recently given up after more than `patience_s`, any open write, such as its retry,
+        is overdue at once.
         """
         has_timed_out = self._longest_recent_wait_s() > patience_s
         is_stalled = any(

@@ -22,7 +22,7 @@ logger = structlog.get_logger(__name__)
 _TRACER: Final = trace.get_tracer("aquifer_storage")
 _METER: Final = metrics.get_meter("aquifer_storage")
 _ERROR_OUTCOMES: Final = ("unavailable", "failed")
-# A store may take minutes to complete a multipart upload.
+# The writes that a store answers promptly. Completing a multipart upload may take it minutes.
 _PROMPT_WRITES: Final = ("put_object", "create_upload", "upload_part")
 
 _REQUESTS: Final = _METER.create_counter(**semconv.OBJECT_STORE_REQUESTS.arguments)
@@ -36,7 +36,7 @@ class RequestTotals:
     Attributes:
         requests: number of requests by operation, retries included.
         last_answer_s: when the store last served a request, by `time.monotonic`.
-        writes: those in flight.
+        writes: the writes in flight, from which a stalled store is noticed.
     """
 
     def __init__(self, store: str) -> None:
@@ -53,7 +53,11 @@ class RequestTotals:
 
 
 class RequestRecord:
-    """One request: use it as a context manager around the request. Its span is a child of the current one."""
+    """A context manager that records one request in a span, the metrics and the store's totals.
+
+    The span is a child of the current one. Writes that the store should answer promptly are also
+    tracked in `totals.writes`, to notice a stall.
+    """
 
     def __init__(
         self, totals: RequestTotals, operation: str, key: str, attempt: int, body_bytes: int
@@ -88,6 +92,7 @@ class RequestRecord:
     def __enter__(self) -> Self:
         self._start_s = time.perf_counter()
         if not self._totals.requests[self._operation]:
+            # With an operation's first request, its error counters are created at zero.
             operation = self._attributes(semconv.OPERATION, self._operation)
             for outcome in _ERROR_OUTCOMES:
                 _REQUESTS.add(0, {**operation, semconv.OUTCOME.key: outcome})
@@ -97,6 +102,7 @@ class RequestRecord:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        """Records the request's outcome and duration, logs a failure, and ends the span."""
         outcome = _outcome(error)
         if self._operation in _PROMPT_WRITES:
             self._totals.writes.end(self, is_answered=outcome not in ("unavailable", "cancelled"))
@@ -123,6 +129,7 @@ class RequestRecord:
 
 
 def _outcome(error: BaseException | None) -> str:
+    """Returns the metrics' label for a request that ended with `error`, or succeeded (None)."""
     match error:
         case None:
             return "ok"

@@ -39,6 +39,9 @@ class DiskCache:
 
     An entry is indexed before its file is created and until it is deleted, so a crash leaves no
     untracked file.
+
+    Reads run in a pool of threads. All changes, and every use of the index, run in one writer
+    thread. A read only *touches* its entry: it notes the time in memory, for the index to get later.
     """
 
     def __init__(self, root: Path, capacity_bytes: int, *, timeout_s: float = _TIMEOUT_S) -> None:
@@ -89,7 +92,11 @@ class DiskCache:
         self._readers.shutdown(wait=False)
 
     async def _run[T](self, pool: ThreadPoolExecutor, call: Callable[[], T]) -> T | None:
-        """Run a call in a thread; None if the disk times out. A started call keeps running."""
+        """Runs a call in a thread of `pool`, and returns its result; None if the disk times out.
+
+        A call that has started keeps running. After a read has timed out, reads bypass the cache
+        for `_BYPASS_S`.
+        """
         running = asyncio.get_running_loop().run_in_executor(pool, call)
         done, _ = await asyncio.wait([running], timeout=self._timeout_s)
         if done:
@@ -101,6 +108,10 @@ class DiskCache:
         return None
 
     def _guarded(self, action: Callable[[], None]) -> None:
+        """Runs an action of the writer thread, and logs a failure of the disk or the index.
+
+        A corrupt index is recreated. The action is not repeated.
+        """
         try:
             try:
                 action()
@@ -112,6 +123,7 @@ class DiskCache:
             logger.warning("disk_cache_failed", folder=str(self._chunks), error=repr(error))
 
     def _open(self) -> None:
+        """Opens the index, and deletes old temporary files that unfinished writes have left."""
         self._index.open()
         old_s = time.time() - _OLD_PART_S
         for part in entries_like(self._chunks, "*.part"):
@@ -136,6 +148,11 @@ class DiskCache:
             return None
 
     def _write(self, name: str, data: bytes) -> None:
+        """Stores a chunk, after evicting the least recently used entries to make room.
+
+        The entry is indexed first. The data is then written to a temporary file, which is renamed
+        only if the entry still exists. A chunk that is larger than the whole cache is dropped.
+        """
         with self._lock:
             self._waiting_puts -= 1
         self._flush_touched()
@@ -144,21 +161,21 @@ class DiskCache:
         with self._index.transaction():
             self._make_room(len(data))
             self._index.add(name, len(data), time.time_ns())
-        part = self._chunks / f"{name}.{os.getpid()}.part"
+        temporary = self._chunks / f"{name}.{os.getpid()}.part"
         target = self._path(name)
         try:
             target.parent.mkdir(exist_ok=True)
-            part.write_bytes(data)
+            temporary.write_bytes(data)
             with self._index.transaction():
                 if self._index.holds(name):  # else another process has evicted it already
-                    part.replace(target)
+                    temporary.replace(target)
         except OSError:
             with self._index.transaction():
                 if not exists(target):  # a missing file must not count toward the capacity
                     self._index.remove(name)
             raise
         finally:
-            part.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
 
     def _make_room(self, size_bytes: int) -> None:
         while self._index.used_bytes() + size_bytes > self._capacity_bytes:
@@ -186,6 +203,7 @@ class DiskCache:
             path.unlink(missing_ok=True)
 
     def _touch(self, name: str) -> None:
+        """Notes that an entry was read, and has the index updated once `_MAX_TOUCHED` entries wait."""
         with self._lock:
             self._touched[name] = time.time_ns()
             is_many = len(self._touched) == _MAX_TOUCHED

@@ -33,8 +33,8 @@ def is_damage(error: Exception) -> bool:
 class DiskCacheIndex:
     """An SQLite file shared by the worker processes; used by one thread of each.
 
-    It need not survive a power failure. If it is missing or corrupt, one process recreates it and calls
-    `lost` before any process can add an entry.
+    The file need not survive a power failure. If it is missing or corrupt, one process recreates it.
+    That process calls `lost`, which discards the cached files, before any process can add an entry.
 
     It is opened by its first use. Every method raises `sqlite3.Error` when the file cannot be used.
     """
@@ -43,10 +43,10 @@ class DiskCacheIndex:
         self._path = path
         self._lost = lost
         self._connection: sqlite3.Connection | None = None
-        self._file = 0
+        self._file = 0  # The inode of the file that was opened last.
 
     def open(self) -> sqlite3.Connection:
-        """Open the file, unless it is open."""
+        """Returns the connection, after opening the file if necessary. A corrupt file is recreated."""
         if self._connection is not None:
             return self._connection
         with self._locked():
@@ -59,7 +59,7 @@ class DiskCacheIndex:
                 return self._connect()
 
     def renew(self, error: sqlite3.Error) -> None:
-        """Recreate a corrupt file, unless another process already has."""
+        """Recreates a corrupt file, unless its changed inode shows that another process already has."""
         self.close()
         with self._locked():
             if self._path.stat().st_ino == self._file:
@@ -106,6 +106,7 @@ class DiskCacheIndex:
 
     def names_of(self, prefix: str) -> list[str]:
         """Names that begin with a prefix of hexadecimal digits."""
+        # "~" sorts after every character that a name can have.
         rows = self.open().execute(
             "SELECT name FROM entry WHERE name >= ? AND name < ?", (prefix, prefix + "~")
         )
@@ -133,6 +134,7 @@ class DiskCacheIndex:
             self._path.with_name(self._path.name + suffix).unlink(missing_ok=True)
 
     def _connect(self) -> sqlite3.Connection:
+        """Connects to the file, notes its inode, and creates the schema if the file is new."""
         connection = self._connection = sqlite3.connect(
             self._path, timeout=_BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False
         )

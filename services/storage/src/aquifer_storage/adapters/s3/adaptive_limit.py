@@ -54,7 +54,8 @@ class AdaptiveLimit:
     request that names its key lowers the limit only if another key was rejected too, with no
     success in between.
 
-    Waiters fail only if no request has succeeded for `stall_timeout_s`.
+    `value` is the current limit. Each request in progress holds a *permit*, and the others wait in
+    order. Waiters fail only if no request has succeeded for `stall_timeout_s`.
     """
 
     def __init__(
@@ -96,7 +97,7 @@ class AdaptiveLimit:
                 self._release()
             raise
         except AquiferError:
-            self._succeeded()  # it was a response
+            self._succeeded()  # An error such as "not found" still means that the store answered.
             raise
         except BaseException:
             self._release()
@@ -115,6 +116,7 @@ class AdaptiveLimit:
         await self._pauses.cancel()
 
     async def _acquire(self) -> None:
+        """Takes a permit, after waiting in line if none is free."""
         if not self._waiting and self._in_use < self._permits:
             self._in_use += 1
             return
@@ -127,7 +129,7 @@ class AdaptiveLimit:
             if entry in self._waiting:
                 self._waiting.remove(entry)
             elif waiter.done() and not waiter.cancelled() and waiter.exception() is None:
-                self._release()
+                self._release()  # The permit was granted just before the cancellation.
             raise
 
     @property
@@ -135,6 +137,7 @@ class AdaptiveLimit:
         return max(1, int(self.value))
 
     def _release(self) -> None:
+        """Returns a permit, and hands the free permits to the first waiters."""
         self._in_use -= 1
         while self._waiting and self._in_use < self._permits:
             waiter, _ = self._waiting.popleft()
@@ -143,11 +146,20 @@ class AdaptiveLimit:
                 waiter.set_result(None)
 
     def _is_load(self, key: str | None) -> bool:
+        """Notes a rejection, and returns whether it shows that the store as a whole is overloaded.
+
+        It does if, since the last success, a request without a key or two different keys were
+        rejected.
+        """
         self._is_rejecting_all |= key is None or self._rejected_key not in (None, key)
         self._rejected_key = key
         return self._is_rejecting_all
 
     def _succeeded(self) -> None:
+        """Raises the limit after a response, and releases the request's permit.
+
+        A limit below one doubles. A higher one rises by about one for each full set of requests.
+        """
         self._rejected_key, self._is_rejecting_all = None, False
         self._succeeded_s = self._clock.monotonic_s()
         more = self.value * 2 if self.value < 1 else self.value + 1 / self.value
@@ -155,6 +167,7 @@ class AdaptiveLimit:
         self._release()
 
     def _refused(self, began_s: float, error: AquiferError) -> None:
+        """Lowers the limit after a rejection, and releases the permit, after a pause if the limit is below one."""
         self._lower(began_s, error)
         if self.value < 1:
             self._pauses.start(self._pause(_SPACING_S / self.value), self._release)
@@ -163,8 +176,9 @@ class AdaptiveLimit:
         self._give_up_waiting(error)
 
     def _lower(self, began_s: float, error: AquiferError) -> None:
+        """Halves the limit for a rejected request that began at `began_s`, down to `_LOWEST`."""
         if began_s < self._lowered_s:
-            return  # in progress together with one that has lowered the limit already
+            return  # The request was already in progress when the limit was last lowered.
         self._lowered_s = self._clock.monotonic_s()
         self.value = max(_LOWEST, self.value * _DECREASE)
         logger.info(
@@ -181,6 +195,7 @@ class AdaptiveLimit:
         self._release()
 
     def _give_up_waiting(self, error: AquiferError) -> None:
+        """Fails the waiters that have waited for `stall_timeout_s` while no request succeeded."""
         now_s = self._clock.monotonic_s()
         while self._waiting:
             waiter, since_s = self._waiting[0]
