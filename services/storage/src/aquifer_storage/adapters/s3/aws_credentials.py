@@ -50,6 +50,7 @@ def aws_provider(
     fetch: _Fetch
     match source:
         case "environment":
+            # These two calls only check that the variables are set.
             _variable("AWS_ACCESS_KEY_ID")
             _variable("AWS_SECRET_ACCESS_KEY")
             found = providers.EnvAWSProvider().retrieve()
@@ -83,7 +84,10 @@ def default_region(source: str) -> str:
 
 
 class RefreshingCredentials(providers.Provider):
-    """Temporary credentials, renewed at half their lifetime by one worker thread while the others keep using them."""
+    """Temporary credentials, which are renewed at half their lifetime, or after `_MAX_AGE_S`.
+
+    One worker thread fetches the new credentials, while the others keep using the current ones.
+    """
 
     def __init__(self, source: str, fetch: _Fetch, ca_file: str | None, clock: Clock) -> None:
         self.current: Credentials | None = None
@@ -93,22 +97,23 @@ class RefreshingCredentials(providers.Provider):
         self._ca_file = ca_file
         self._clock = clock
         self._lock = threading.Lock()
-        self._due_s = float("-inf")
+        self._next_refresh_s = float("-inf")
         self._problem = ""
 
     def retrieve(self) -> Credentials:
-        """Return valid credentials; may block.
+        """Returns valid credentials, after refreshing them if that is due. May block.
 
         Raises:
-            RemoteStorageUnavailableError: there are none, and the source fails.
+            RemoteStorageUnavailableError: There are no valid credentials, and the source fails.
         """
-        if self._lock.acquire(blocking=self._lifetime_s(self.current) <= 0):
+        # A thread waits for another thread's refresh only if it has no valid credentials to use.
+        if self._lock.acquire(blocking=self._remaining_lifetime_s(self.current) <= 0):
             try:
-                if self._clock.monotonic_s() >= self._due_s:
+                if self._clock.monotonic_s() >= self._next_refresh_s:
                     self._refresh()
             finally:
                 self._lock.release()
-        if self.current is None or self._lifetime_s(self.current) <= 0:
+        if self.current is None or self._remaining_lifetime_s(self.current) <= 0:
             raise RemoteStorageUnavailableError(
                 (
                     f"cannot obtain {self._source} credentials: {self._problem}; check the "
@@ -119,6 +124,11 @@ class RefreshingCredentials(providers.Provider):
         return self.current
 
     def _refresh(self) -> None:
+        """Fetches new credentials, and schedules the next refresh.
+
+        A failure keeps the current credentials, is logged and remembered in `_problem`, and
+        schedules an early retry.
+        """
         with _TRACER.start_as_current_span(
             CREDENTIALS_SPAN.name, kind=trace.SpanKind.CLIENT
         ) as span:
@@ -127,23 +137,25 @@ class RefreshingCredentials(providers.Provider):
                 with urllib3.PoolManager(
                     timeout=_TIMEOUT_S, retries=False, ssl_context=tls
                 ) as http:
-                    found = self._fetch(http)
-                if self._lifetime_s(found) <= 0:
+                    fetched = self._fetch(http)
+                if self._remaining_lifetime_s(fetched) <= 0:
                     raise ValueError("they have already expired by this machine's clock")
-                self.current, longest_s = found, _MAX_AGE_S
+                self.current, max_delay_s = fetched, _MAX_AGE_S
             except Exception as error:  # minio lets parser errors of any type through
-                # minio quotes the URL, whose query holds the identity token.
+                # minio's error quotes the URL. Its query holds the identity token, and is removed.
                 problem = without_url_passwords(f"{type(error).__name__}: {error}")
                 self._problem = re.sub(r"\?\S+", "", problem)
                 span.set_status(trace.StatusCode.ERROR, self._problem)
                 logger.warning(
                     "credentials_not_refreshed", source=self._source, error=self._problem
                 )
-                longest_s = _RETRY_S
-        delay_s = max(_RETRY_EXPIRED_S, min(longest_s, self._lifetime_s(self.current) / 2))
-        self._due_s = self._clock.monotonic_s() + delay_s
+                max_delay_s = _RETRY_S
+        delay_s = max(
+            _RETRY_EXPIRED_S, min(max_delay_s, self._remaining_lifetime_s(self.current) / 2)
+        )
+        self._next_refresh_s = self._clock.monotonic_s() + delay_s
 
-    def _lifetime_s(self, credentials: Credentials | None) -> float:
+    def _remaining_lifetime_s(self, credentials: Credentials | None) -> float:
         if credentials is None:
             return 0.0
         if credentials.expiration is None:
@@ -152,6 +164,7 @@ class RefreshingCredentials(providers.Provider):
 
 
 def _web_identity(url: str, token_file: Path, http: urllib3.PoolManager) -> Credentials:
+    """Exchanges the web identity token in `token_file` for credentials at the STS endpoint `url`."""
     return providers.WebIdentityProvider(
         jwt_provider_func=lambda: {"access_token": _token(token_file)},
         sts_endpoint=url,
@@ -162,6 +175,7 @@ def _web_identity(url: str, token_file: Path, http: urllib3.PoolManager) -> Cred
 
 
 def _container(url: str, http: urllib3.PoolManager) -> Credentials:
+    """Fetches credentials from a container agent, with the environment's authorization token, if any."""
     file = os.environ.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
     token = (
         _token(Path(file))
@@ -176,7 +190,7 @@ def _container(url: str, http: urllib3.PoolManager) -> Credentials:
 
 
 def _instance(url: str, http: urllib3.PoolManager) -> Credentials:
-    """Use IMDSv2."""
+    """Fetches the credentials of the instance's role from the instance metadata service (IMDSv2)."""
 
     def text(method: str, path: str, headers: dict[str, str]) -> str:
         response = http.request(method, url + path, headers=headers)
@@ -185,15 +199,16 @@ def _instance(url: str, http: urllib3.PoolManager) -> Credentials:
         return response.data.decode().strip()
 
     token = text("PUT", "/latest/api/token", {"X-aws-ec2-metadata-token-ttl-seconds": "60"})
-    headers, roles = (
+    headers, roles_path = (
         {"X-aws-ec2-metadata-token": token},
         "/latest/meta-data/iam/security-credentials/",
     )
-    role = text("GET", roles, headers)
-    return providers.IamAwsProvider(http_client=http).fetch(url + roles + role, {**headers})
+    role = text("GET", roles_path, headers)
+    return providers.IamAwsProvider(http_client=http).fetch(url + roles_path + role, {**headers})
 
 
 def _token(file: Path) -> str:
+    """Returns the one-line token in a file, or raises a `ValueError` that does not quote it."""
     try:
         token = decode_edited_text(file.read_bytes()).strip()
     except OSError as error:
@@ -214,6 +229,7 @@ def _variable(name: str) -> str:
 
 
 def _endpoint(given: str | None, variable: str, example: str) -> str:
+    """Returns the `given` URL, or else that in the environment `variable`; raises without a valid one."""
     url = given or os.environ.get(variable, "")
     if not re.fullmatch(r"https?://[^/\s]\S*", url):
         raise InvalidConfigurationError(

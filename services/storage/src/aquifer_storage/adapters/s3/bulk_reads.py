@@ -1,4 +1,4 @@
-"""Reads many small objects with `DirectRequests`."""
+"""Reads many small objects with direct requests, which run on the event loop and save CPU time."""
 
 import asyncio
 from contextlib import suppress
@@ -17,10 +17,17 @@ class S3BulkReader(S3ObjectStore):
         self._turns = asyncio.Semaphore(options.connections)
 
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
+        """Reads a range. A whole object is first requested directly, and otherwise read in a thread.
+
+        A direct request needs credentials at hand, and a key that is short enough not to be split.
+        After any unusual response, the read is repeated in a thread, which handles errors.
+        """
         async with self._turns:
-            is_plain = not position and length_bytes is None and split_key(key) == key
+            is_whole_with_short_key = (
+                not position and length_bytes is None and split_key(key) == key
+            )
             credentials = self._client.credentials()
-            if is_plain and credentials is not None and not self._direct.is_paused:
+            if is_whole_with_short_key and credentials is not None and not self._direct.is_paused:
                 url, request = self._client.signed("GET", key, credentials)
                 with (
                     suppress(UnusualResponseError),

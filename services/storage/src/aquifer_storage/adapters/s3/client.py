@@ -90,7 +90,12 @@ class UploadsPage:
 
 
 class S3Client(CheckedWrites):
-    """Blocking requests to one bucket. A request is made once: retries belong to the caller."""
+    """Blocking requests to one bucket. A request is made once: retries belong to the caller.
+
+    Some stores, such as MinIO, reject keys with a path component of over 255 bytes. In those, such
+    keys are *split*, and `stored_key` returns the name under which a key is stored. A *marker*
+    object records that a bucket has split keys.
+    """
 
     def __init__(self, options: S3Options) -> None:
         secure = uses_tls(options.endpoint, secure=options.secure)
@@ -136,7 +141,7 @@ class S3Client(CheckedWrites):
         self._split_marker = split_key(f"{options.key_prefix}_aquifer/split-keys")
         self._must_mark = options.marks_split_keys
         self._may_head_bucket = True
-        self._splits_keys: bool | None = None
+        self._splits_keys: bool | None = None  # None until the first long key has probed the store.
         if options.virtual_host_style:
             self.enable_virtual_style_endpoint()  # type: ignore[no-untyped-call]
         elif options.virtual_host_style is not None:
@@ -149,8 +154,11 @@ class S3Client(CheckedWrites):
         return self._credentials.retrieve()
 
     def stored_key(self, key: str) -> str:
-        """Return the name in the bucket: split only in stores that reject long components, so
-        existing objects keep their names.
+        """Returns the name under which a key is stored in the bucket.
+
+        A long key is split only in stores that reject long components, so that existing objects in
+        other stores keep their names. The first long key probes the store. The first split key that
+        is not from a store check also writes the marker.
         """
         split = split_key(key)
         if split == key:
@@ -163,8 +171,10 @@ class S3Client(CheckedWrites):
         return split if self._splits_keys else key
 
     def _must_split(self) -> bool:
-        """Probe the store. A marker records the result, so that a copy of the bucket in another
-        store stays readable.
+        """Returns whether long keys must be split in this bucket.
+
+        They must if the store rejects a probe with a long component, or if the bucket has the
+        marker. The marker keeps a copy of the bucket readable in a store that accepts long keys.
         """
         if self._exists(self._split_marker):
             self._must_mark = False
@@ -178,6 +188,7 @@ class S3Client(CheckedWrites):
         return False
 
     def _exists(self, stored_key: str) -> bool:
+        """Returns whether the bucket has an object with this stored name."""
         try:
             release(self._look_up(stored_key, lambda name: self.get_object(self.bucket, name)))
         except S3Error as error:
@@ -187,10 +198,10 @@ class S3Client(CheckedWrites):
         return True
 
     def _look_up[T](self, stored_key: str, request: Callable[[str], T]) -> T:
-        """Make a GET or HEAD request for a name in the bucket.
+        """Makes a GET or HEAD `request` for a stored name, and turns a false denial into NoSuchKey.
 
-        Where a policy allows listing only our prefix, older Ceph RGW answers 403 for a missing key.
-        A denial alone proves nothing, so a listing decides.
+        Where a policy allows listing only Aquifer's prefix, older Ceph RGW answers 403 for a
+        missing key. So after a denial, a listing decides whether the key exists.
         """
         try:
             return request(stored_key)
@@ -200,7 +211,8 @@ class S3Client(CheckedWrites):
             listed = self.list_objects(self.bucket, prefix=stored_key, recursive=True)
             if all(info.object_name != stored_key for info in listed):
                 raise error.copy("NoSuchKey", "the key is not listed") from error
-        return request(stored_key)  # it may have been written since
+        # The key is listed, so try again: it may have been written since the denial.
+        return request(stored_key)
 
     def _head(self, key: str) -> urllib3.BaseHTTPResponse:
         return self._look_up(self.stored_key(key), lambda _: self.send("HEAD", key))
@@ -256,10 +268,10 @@ class S3Client(CheckedWrites):
                 self.bucket, name, offset=position, length=length_bytes or 0
             ),
         )
-        if (other := unasked(response, position, length_bytes)) is not None:
+        if (mismatch := unasked(response, position, length_bytes)) is not None:
             release(response)
             raise RemoteStorageUnavailableError(
-                f"requested {key} from byte {position}, but received {other}",
+                f"requested {key} from byte {position}, but received {mismatch}",
                 retry_after_ms=RETRY_AFTER_MS,
             )
         return response
@@ -301,7 +313,10 @@ class S3Client(CheckedWrites):
         return list(islice(objects, page_objects))
 
     def ensure_bucket(self, *, create: bool) -> bool:
-        """Whether the bucket exists, after creating it if needed and its region is certain."""
+        """Returns whether the bucket exists, after creating a missing one if `create` is set.
+
+        No bucket is created while the settings name two different regions.
+        """
         create = create and self.regions.contradiction is None
         try:
             self._probe()
@@ -326,7 +341,11 @@ class S3Client(CheckedWrites):
         return int(parsedate_to_datetime(date).timestamp() * 1000) + 500
 
     def _probe(self) -> urllib3.BaseHTTPResponse:
-        """Send HeadBucket, or a one-key listing if the policy covers only our prefix."""
+        """Sends a cheap request that fails unless the bucket can be used, and returns the response.
+
+        That is HeadBucket. If a policy denies it because it covers only Aquifer's prefix, a one-key
+        listing is used from then on.
+        """
         if self._may_head_bucket:
             try:
                 return self.send("HEAD", None)
@@ -356,6 +375,7 @@ def trusted_cas(options: S3Options) -> TrustedCas:
 
 
 def _sse_headers(options: S3Options) -> dict[str, str]:
+    """Returns the headers that request server-side encryption, after checking its options."""
     algorithms = {"none": None, "s3": "AES256", "kms": "aws:kms"}
     if options.sse not in algorithms:
         raise InvalidConfigurationError(f"unknown sse {options.sse!r}; use none, s3 or kms")
@@ -369,6 +389,7 @@ def _sse_headers(options: S3Options) -> dict[str, str]:
 
 
 def _credentials(options: S3Options) -> Provider:
+    """Returns the configured provider of credentials, and refuses options that it would ignore."""
     source = options.credentials_provider
     if options.credentials_endpoint and source in ("static", "environment"):
         raise InvalidConfigurationError(
@@ -388,7 +409,10 @@ def _credentials(options: S3Options) -> Provider:
 def unasked(
     response: urllib3.BaseHTTPResponse, position: int, length_bytes: int | None
 ) -> str | None:
-    """Describe a response whose headers do not match the requested range; its body would look like corruption."""
+    """Returns what a response has in place of the requested range; None if it has that range.
+
+    A body with another range or encoding would otherwise look like corruption.
+    """
     encoding = response.headers.get("content-encoding", "")
     if encoding not in ("", "identity", "aws-chunked"):
         return f"a body encoded with {encoding}"
@@ -397,8 +421,13 @@ def unasked(
         return (
             None if content_range.startswith(f"bytes {position}-") else f"range {content_range!r}"
         )
-    is_whole = length_bytes is None or (response.length_remaining or 0) <= length_bytes
-    return None if position == 0 and is_whole else f"the whole object with {response.status}"
+    # Any other status sends the whole object, which is right only if the range covers all of it.
+    range_is_long_enough = length_bytes is None or (response.length_remaining or 0) <= length_bytes
+    return (
+        None
+        if position == 0 and range_is_long_enough
+        else f"the whole object with {response.status}"
+    )
 
 
 def read_piece(response: urllib3.BaseHTTPResponse, length_bytes: int) -> bytes:

@@ -1,4 +1,9 @@
-"""Connections to a store, which outlast a slow link but not a silent host."""
+"""Connections to a store that tolerate a slow link, but end when the host falls silent.
+
+`end_when_silent` makes the kernel probe the peer, and end a connection that gets no answer. It also
+limits how long sent data may stay unacknowledged, unless `may_stall` is set. `CURRENT` holds the
+`Interruption` through which a cancelled caller stops this thread's request.
+"""
 
 import socket
 from collections.abc import Iterable, Mapping
@@ -22,7 +27,7 @@ FAILED_ADDRESSES: Final = FailedAddresses(remember_s=60.0)
 def connection_attempts(records: Iterable[Any], timeout_s: float) -> list[tuple[Any, float]]:
     """Returns the addresses from `getaddrinfo` in the order to try them, each with its timeout.
 
-    Only the last has the full one.
+    Only the last address gets the full `timeout_s`, so that a dead address costs little time.
     """
     *others, last = FAILED_ADDRESSES.ordered(address[:2] for *_, address in records)
     return [*((address, min(timeout_s, _NEXT_ADDRESS_S)) for address in others), (last, timeout_s)]
@@ -46,6 +51,10 @@ class _SendsInPieces(HTTPConnection):
         self.send_timeout_s = send_timeout_s
 
     def _new_conn(self) -> socket.socket:
+        """Connects to the first of the host's addresses that answers, and returns the socket.
+
+        If none answers, it raises the last address's error.
+        """
         try:
             records = socket.getaddrinfo(self._dns_host, self.port, type=socket.SOCK_STREAM)
         except socket.gaierror as error:
@@ -54,18 +63,22 @@ class _SendsInPieces(HTTPConnection):
             try:
                 with FAILED_ADDRESSES.attempt(address):
                     opened = HTTPConnection(*address, timeout=timeout_s)._new_conn()
-            except ConnectTimeoutError as error:  # Its subclass reports a refusal.
+            except ConnectTimeoutError as error:  # A refused connection raises a subclass of it.
                 failure = error
             else:
                 opened.settimeout(cast(float, self.timeout))
-                # A store that is too busy to read loses the used connections, but not the retry on a new one.
+                # Until its first response, a connection may stall. So if a store that is too busy
+                # to read ends a reused connection, the retry on a new one can wait for it.
                 end_when_silent(opened, may_stall=True)
                 self._is_new = True
                 return opened
         raise failure
 
     def getresponse(self) -> Any:
-        """Waits for a response. From then on, the connection also ends if sent data is not acknowledged."""
+        """Waits for a response.
+
+        After its first response, the connection also ends if sent data stays unacknowledged.
+        """
         try:
             response = super().getresponse()
         finally:
@@ -80,7 +93,7 @@ class _SendsInPieces(HTTPConnection):
         super().close()
 
     def send(self, data: Any) -> None:
-        """Send bytes in pieces, until the caller is cancelled."""
+        """Sends bytes in pieces, each with its own timeout. Raises once the caller is cancelled."""
         if self.sock is None:
             self.connect()
         self.sock.settimeout(self.send_timeout_s)
@@ -110,11 +123,12 @@ class _HttpsPool(urllib3.HTTPSConnectionPool):
 def connection_pools(
     timeout: urllib3.Timeout, trust: TrustedCas | None, pool_options: Mapping[str, Any]
 ) -> Any:
-    """Return urllib3's pool manager over such connections.
+    """Returns a urllib3 pool manager whose connections send their bodies in pieces.
 
     Args:
-        timeout: connect and inactivity timeouts.
-        trust: trusted CAs, consulted for each new connection; None without TLS.
+        timeout: The connect and inactivity timeouts.
+        trust: The trusted CAs, which are consulted for each new connection; None without TLS.
+        pool_options: Further arguments of `urllib3.PoolManager`.
     """
     pools = urllib3.PoolManager(timeout=timeout, **pool_options)
     # A pool passes the arguments that it does not know to its connections.

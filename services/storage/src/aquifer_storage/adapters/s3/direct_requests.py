@@ -1,9 +1,9 @@
-"""Makes small requests on the event loop, at a fraction of the CPU time that minio, urllib3 and a
-thread take for each.
+"""Makes small *direct* requests to S3 on the event loop, which saves most of their CPU time.
 
-It understands only a plain 200, and 412. After anything else the caller repeats the request in the
-usual way, which has the error handling. So do all callers for a while, so that the usual limits
-protect an overloaded store.
+The *usual way* is a request through minio and urllib3 in a thread, which has the error handling and
+the concurrency limits. This module understands only a plain 200, and 412. After any other outcome,
+the caller repeats the request in the usual way. Direct requests are then *paused* for a while, so
+that the concurrency limits protect an overloaded store.
 
 aiohttp would take up to twice the CPU time. These are microseconds of `time.process_time` per
 request, with minio's signer in each case. Each is the median of five rounds of 1,000 requests,
@@ -61,7 +61,7 @@ class Response(NamedTuple):
 
 
 class DirectRequests:
-    """The connections for such requests to one bucket. The caller limits how many are in use."""
+    """A pool of connections for direct requests to one bucket. The caller limits how many are in use."""
 
     def __init__(self, options: S3Options) -> None:
         self._options = options
@@ -100,6 +100,11 @@ class DirectRequests:
             writer.transport.abort()
 
     async def _exchange(self, connection: _Connection, request: bytes) -> Response:
+        """Sends a request on a connection, and reads its response.
+
+        The connection then becomes idle. It is reset instead if the store wants to close it, or if
+        the exchange failed or was cancelled.
+        """
         reader, writer = connection
         is_reusable = False
         try:
@@ -125,6 +130,7 @@ class DirectRequests:
         return None
 
     async def _connect(self, url: SplitResult) -> _Connection:
+        """Opens a connection to the first of the host's addresses that answers, with TLS for https."""
         tls: dict[str, Any] = {}
         if url.scheme == "https":
             self._trust = self._trust or trusted_cas(self._options)
@@ -142,6 +148,13 @@ class DirectRequests:
 
 
 def _body_bytes(head: bytes) -> int:
+    """Returns the length of the body that follows a response's head.
+
+    Raises:
+        PreconditionFailedByStoreError: The status is 412.
+        UnusualResponseError: The response is not a 200 with a small, unencoded body of known
+            length.
+    """
     if head.startswith(b"HTTP/1.1 412 "):
         raise PreconditionFailedByStoreError("the condition of the request does not hold")
     length = _CONTENT_LENGTH.search(head)

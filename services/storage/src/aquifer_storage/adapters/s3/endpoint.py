@@ -38,7 +38,8 @@ _UNUSABLE_HOSTS: Final = (
     ),
 )
 _LOAD_BALANCER_SUFFIX: Final = ".elb.amazonaws.com"
-# These take the bucket setting for a folder. Listings fail, but what was stored there must stay readable.
+# These hosts include a bucket, and treat the bucket setting as a folder in it. Listings fail, but
+# they draw only a warning, because what was stored there must stay readable.
 _BUCKET_HOST: Final = re.compile(
     r".+\.(?P<service>s3\.[a-z0-9-]+\.backblazeb2\.com|[a-z]+\d\.digitaloceanspaces\.com"
     r"|storage\.googleapis\.com)"
@@ -67,9 +68,9 @@ class Regions:
     """Where to look for a bucket.
 
     Attributes:
-        first: where requests go.
-        other: where they go once AWS says that the bucket is there. Stored by 0.2.0: a bucket in this
-            region, whichever one the endpoint names.
+        first: the region to which requests go.
+        other: the region to which they go once AWS says that the bucket is there.
+            Stored by 0.2.0: a bucket in this region, whichever one the endpoint names.
         contradiction: describes settings that name two regions, in which case no bucket is created.
     """
 
@@ -103,31 +104,43 @@ def checked_address(endpoint: str) -> str:
     for pattern, problem in _UNUSABLE_HOSTS:
         if (match := re.fullmatch(pattern, host)) and not host.endswith(_LOAD_BALANCER_SUFFIX):
             raise _refused("endpoint", f"is {quotable(host)}: {match.expand(problem)}")
+    # Such a host is not refused, because what was stored through it must stay readable.
     if match := _BUCKET_HOST.fullmatch(host):
         logger.warning("s3_endpoint_cannot_list", host=host, cause=match.expand(_INCLUDES_BUCKET))
     return address
 
 
 def chosen_regions(address: str, configured: str | None, default: str) -> Regions:
-    """Prefer the region in an AWS host's name, because minio rebuilds that name from the region."""
-    named, given = _aws_region(address), default if configured is None else configured
-    if not named or given in (named, ""):
-        return Regions(first=named or given)
+    """Returns the regions in which to look for the bucket.
+
+    The region in an AWS host's name comes first, because minio rebuilds that name from the region.
+    The `configured` region, or else the `default`, is used if the host names none, and is the
+    second choice if it differs. A differing configured region is also reported as a contradiction.
+    """
+    host_region, setting_region = (
+        _aws_region(address),
+        default if configured is None else configured,
+    )
+    if not host_region or setting_region in (host_region, ""):
+        return Regions(first=host_region or setting_region)
     if configured is None:
-        return Regions(first=named, other=given)
+        return Regions(first=host_region, other=setting_region)
     contradiction = (
-        f"s3.region is {quotable(given)}, but the endpoint is in {named};"
+        f"s3.region is {quotable(setting_region)}, but the endpoint is in {host_region};"
         " set both to the bucket's region"
     )
     logger.warning("s3_region_contradicts_endpoint", cause=contradiction)
-    return Regions(first=named, other=given, contradiction=contradiction)
+    return Regions(first=host_region, other=setting_region, contradiction=contradiction)
 
 
 def check_bucket(address: str, *, secure: bool, region: str, bucket: str, key_prefix: str) -> None:
-    """Refuse at start-up what minio would refuse in every request.
+    """Refuses at startup the region, endpoint, bucket or key prefix that no request could use.
+
+    It runs the checks that minio would run in every request, and also refuses S3 Express directory
+    buckets.
 
     Raises:
-        InvalidConfigurationError: no request can be made with these settings.
+        InvalidConfigurationError: One of these settings cannot work.
     """
     if not re.fullmatch(r"([a-zA-Z0-9]([\w-]{0,61}[a-zA-Z0-9])?)?", region, re.ASCII):
         raise _refused("region", f"is {quotable(region)!r}; give a name such as eu-central-1")
@@ -166,10 +179,13 @@ def _host(address: str) -> str:
 
 
 def _aws_region(address: str) -> str | None:
-    """Return the region in the name of an S3 host. That of a load balancer says nothing about the store behind it."""
+    """Returns the region in the name of an AWS S3 host; None for any other host.
+
+    The region in a load balancer's name says nothing about the store behind it.
+    """
     try:
         url = BaseURL(f"https://{address}", None)
-    except ValueError:  # `check_bucket` reports it, unless only the region is missing
+    except ValueError:  # `check_bucket` reports this, unless the URL only lacked a region.
         return None
     return url.region if url.is_aws_host else None
 

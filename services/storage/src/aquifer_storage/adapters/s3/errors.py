@@ -1,4 +1,8 @@
-"""Translates S3 and network errors."""
+"""Translates S3 and network errors to Aquifer's errors.
+
+An *unavailable* error is temporary, and is retried. A *refused* error needs an operator, so an
+immediate retry does not help. The parameter `what` names the request in the message.
+"""
 
 import ssl
 from collections.abc import Mapping
@@ -70,7 +74,7 @@ _REFUSALS: Final[Mapping[str, str]] = {
     "XMinioStorageFull": _FULL,
 }
 _BUSY_STATUS: Final = frozenset({408, 429, 499})
-_UNKNOWN_STATUS: Final = frozenset({501, 505})
+_UNSUPPORTED_STATUS: Final = frozenset({501, 505})
 _ELSEWHERE_STATUS: Final = frozenset({301, 302, 307, 308})
 _FULL_STATUS: Final = 507
 
@@ -95,7 +99,7 @@ class PastEndError(InternalError):
     """The range starts at or after the end of the object."""
 
 
-_ONE_CODE: Final[Mapping[str, type[AquiferError]]] = {
+_ERROR_BY_CODE: Final[Mapping[str, type[AquiferError]]] = {
     "NoSuchKey": RemoteResourceNotFoundError,
     "NoSuchObject": RemoteResourceNotFoundError,
     "NoSuchUpload": UploadGoneError,
@@ -137,14 +141,16 @@ def _lacks_tls(error: BaseException | None) -> bool:
 
 
 def _from_s3(error: S3Error, what: str) -> AquiferError:
+    """Converts an S3 error document by its code or, for an unknown code, by its HTTP status."""
     code = error.code or ""
     text = f"{what}: the object store returned {code}: {error.message}"
-    if code in _ONE_CODE:
-        return _ONE_CODE[code](text)
+    if code in _ERROR_BY_CODE:
+        return _ERROR_BY_CODE[code](text)
     if code == "NoSuchBucket":
         return _refused(f"bucket {error.bucket_name} does not exist; {text}")
     if code in _REFUSALS:
         return _refused(f"{_REFUSALS[code]}; {text}")
+    # S3 can report an error in the body of a 200 response. Such an error is retried too.
     if code in _BUSY or code in DAMAGED or error.response.status == 200:
         return _unavailable(text)
     if code.upper().startswith("KMS") and error.response.status < 500:
@@ -153,12 +159,13 @@ def _from_s3(error: S3Error, what: str) -> AquiferError:
 
 
 def _from_status(status: int, what: str, text: str) -> AquiferError:
+    """Converts an error response by its HTTP status alone."""
     message = f"{what}: HTTP status {status}: {text}"
     if status == _FULL_STATUS:
         return _refused(f"{_FULL}; {message}")
     if status in _ELSEWHERE_STATUS:
         return _refused(f"{_ELSEWHERE}; {message}")
-    if status in _BUSY_STATUS or (status >= 500 and status not in _UNKNOWN_STATUS):
+    if status in _BUSY_STATUS or (status >= 500 and status not in _UNSUPPORTED_STATUS):
         return _unavailable(message)
     if status == 412:
         return PreconditionFailedByStoreError(text)

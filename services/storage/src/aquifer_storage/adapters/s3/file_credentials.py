@@ -42,13 +42,17 @@ class FileCredentials(Provider):
         self._credentials = self._read()
 
     def retrieve(self) -> Credentials:
-        """Return the file's current credentials."""
+        """Returns the credentials, after reading the file again if it has changed.
+
+        If that fails, it returns the previous credentials, and logs the error unless it is a
+        repeat.
+        """
         with self._lock:
             try:
-                found = self._fingerprint()
-                if found != self._seen:
+                fingerprint = self._fingerprint()
+                if fingerprint != self._seen:
                     self._credentials = self._read()
-                    self._seen = found
+                    self._seen = fingerprint
                     self._last_error = ""
                     logger.info("credentials_read", file=str(self._path))
             except InvalidConfigurationError as error:
@@ -58,6 +62,7 @@ class FileCredentials(Provider):
             return self._credentials
 
     def _fingerprint(self) -> _Fingerprint:
+        """Returns values that change whenever the file is edited or replaced."""
         try:
             status = self._path.stat()
         except OSError as error:
@@ -76,7 +81,12 @@ class FileCredentials(Provider):
 
 
 def _parse(text: str, profile: str) -> Credentials:
-    """Raises `ValueError` with a message that never quotes the file."""
+    """Returns one profile's credentials from the text of a credentials file.
+
+    Raises:
+        ValueError: The text is malformed, lacks a key, or has a value with quotes, a comment or an
+            invisible character. The message never quotes the file.
+    """
     # configparser would append an indented line to the previous value.
     lines = [line.strip() for line in text.split("\n")]
     parser = configparser.ConfigParser(interpolation=None)
@@ -95,11 +105,13 @@ def _parse(text: str, profile: str) -> Credentials:
         if not value and key != _TOKEN:
             raise ValueError(f"it lacks {key} in [{profile}]")
         invisible = None if value.isprintable() else "contains an invisible character"
-        if found := find_quotes_or_comment(value) or invisible:
-            number = next(
+        if problem := find_quotes_or_comment(value) or invisible:
+            line_number = next(
                 n
                 for n, line in enumerate(lines, 1)
                 if line.lower().startswith(key) and line.endswith(value)
             )
-            raise ValueError(f"line {number}: the value of {key} {found}; write the value alone")
+            raise ValueError(
+                f"line {line_number}: the value of {key} {problem}; write the value alone"
+            )
     return Credentials(values[_ACCESS_KEY], values[_SECRET_KEY], values[_TOKEN] or None)

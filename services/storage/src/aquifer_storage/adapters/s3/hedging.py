@@ -37,8 +37,9 @@ class ResponseTimer:
 class Hedger:
     """Hedges after twice the median latency or the 95th percentile, whichever is later.
 
-    Each request earns `ratio` of a token and a hedge costs one, so a store that slows down as a
-    whole receives little extra load.
+    A *hedge* is the second attempt of a late request. Each request earns `ratio` of a token and a
+    hedge costs one, so a store that slows down as a whole receives little extra load. The attempt
+    whose result is not used is the *loser*.
     """
 
     _EVENT = "hedged GET"
@@ -55,31 +56,41 @@ class Hedger:
         discard: Callable[[T], None] = lambda _: None,
         may_hedge: Callable[[], bool] = lambda: True,
     ) -> T:
-        """Run an idempotent request once or twice; `discard` releases an unused result.
+        """Runs an idempotent request, hedges it if it is late, and returns the first outcome.
 
-        A late request asks `may_hedge` until that agrees.
+        If the first attempt to end finds the store unavailable, the other attempt's outcome is
+        used.
+
+        Args:
+            request: Makes one attempt, and times its wait for the response with the given timer.
+            discard: Releases the result of a loser.
+            may_hedge: Is asked repeatedly once the request is late; the hedge waits until it
+                agrees.
         """
         self._tokens = min(self._tokens + self._ratio, _MAX_TOKENS)
         timer = ResponseTimer()
         if self._tokens < 1:
             return await self._timed(request, timer)
-        tasks = [asyncio.create_task(self._timed(request, timer))]
+        attempts = [asyncio.create_task(self._timed(request, timer))]
         try:
-            if await self._is_late(tasks[0], timer, may_hedge) and self._tokens >= 1:
+            if await self._is_late(attempts[0], timer, may_hedge) and self._tokens >= 1:
                 self._tokens -= 1
                 trace.get_current_span().add_event(self._EVENT)
-                tasks.append(asyncio.create_task(self._timed(request, ResponseTimer())))
+                attempts.append(asyncio.create_task(self._timed(request, ResponseTimer())))
             while True:
-                first = next((task for task in tasks if task.done()), None)
-                if first is None:
-                    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                finished = next((task for task in attempts if task.done()), None)
+                if finished is None:
+                    await asyncio.wait(attempts, return_when=asyncio.FIRST_COMPLETED)
                     continue
-                tasks.remove(first)
-                if not tasks or not isinstance(first.exception(), RemoteStorageUnavailableError):
-                    return first.result()
+                attempts.remove(finished)
+                if not attempts or not isinstance(
+                    finished.exception(), RemoteStorageUnavailableError
+                ):
+                    return finished.result()
         finally:
-            # Not awaited: a cancelled read keeps its thread until the response or its timeout.
-            for task in tasks:
+            # The losers are not awaited, because a cancelled read keeps its thread until the
+            # response or its timeout.
+            for task in attempts:
                 task.cancel()
                 self._losers.add(task)
                 task.add_done_callback(partial(self._drop, discard))
@@ -104,6 +115,11 @@ class Hedger:
     async def _is_late[T](
         self, task: asyncio.Task[T], timer: ResponseTimer, may_hedge: Callable[[], bool]
     ) -> bool:
+        """Waits until a request should be hedged (True), or has got its response or ended (False).
+
+        It should be hedged once it has waited for the hedging delay, and `may_hedge` agrees. While
+        `may_hedge` refuses, it is asked again after each quarter of that delay.
+        """
         delay_s = self._delay_s()
         while not task.done() and timer.latency_s is None:
             left_s = delay_s - timer.waited_s

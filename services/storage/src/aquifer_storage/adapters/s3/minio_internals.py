@@ -54,7 +54,10 @@ class BucketRequests(Minio):
         *,
         sha256: str | None = None,
     ) -> BaseHTTPResponse:
-        """Sign and send one request, for an object or, without a key, for the bucket."""
+        """Signs and sends one request, for an object or, without a key, for the bucket.
+
+        `sha256` is the digest of `data`, if the caller knows it already.
+        """
         body = cast("bytes | None", data)  # any buffer works
         if sha256 is not None:
             headers = {**(headers or {}), _SHA256_HEADER: sha256}
@@ -75,7 +78,10 @@ class BucketRequests(Minio):
         headers: DictType | None = None,
         body: bytes = b"",
     ) -> tuple[SplitResult, bytes]:
-        """Return the URL of an object and the bytes of a request for it, without any I/O."""
+        """Returns an object's URL and the bytes of a signed HTTP request for it, without any I/O.
+
+        `name` is the object's name in the bucket, as `stored_key` returns it.
+        """
         region = self._get_region(self.bucket)
         url = self._base_url.build(
             method=method, region=region, bucket_name=self.bucket, object_name=name
@@ -122,18 +128,24 @@ class BucketRequests(Minio):
         return self._found_in or super()._get_region(bucket_name)
 
     def _execute(self, *args: Any, **kwargs: Any) -> BaseHTTPResponse:
-        """Follow a redirect to `regions.other`, and stay there."""
-        other = None if self._found_in else self.regions.other
+        """Sends a request as minio does, but switches to `regions.other` if AWS says the bucket is there.
+
+        The request is then repeated, and all later requests use that region.
+        """
+        other_region = None if self._found_in else self.regions.other
         try:
             return super()._execute(*args, **kwargs)
         except S3Error as error:
-            if other is None or error.response.headers.get("x-amz-bucket-region") != other:
+            if (
+                other_region is None
+                or error.response.headers.get("x-amz-bucket-region") != other_region
+            ):
                 raise
-        self._found_in = other
+        self._found_in = other_region
         logger.warning(
             "bucket_not_in_region_of_endpoint",
             bucket=self.bucket,
-            region=other,
+            region=other_region,
             remedy="set s3.endpoint to this region",
         )
         return super()._execute(*args, **kwargs)
@@ -145,15 +157,24 @@ class BucketRequests(Minio):
         body: bytes | None = None,
         creds: Credentials | None = None,
     ) -> tuple[DictType, datetime]:
-        """Digest a body only where that adds to its checksum; minio would digest every body."""
+        """Builds a request's headers as minio does, but avoids hashing a body that has a checksum.
+
+        minio would hash every body. Here a body with a CRC-32C or MD5 header is signed with its
+        SHA-256 only if `sign_payloads` is set and there is no TLS. A digest that `send` has passed
+        in `_SHA256_HEADER` is then reused.
+        """
         headers = dict(headers or {})
-        known = headers.pop(_SHA256_HEADER, None)
+        known_sha256 = headers.pop(_SHA256_HEADER, None)
         if not body or creds is None or not {CRC32C_HEADER, MD5_HEADER} & headers.keys():
             return super()._build_headers(host, headers, body, creds)
         built, date = super()._build_headers(host, headers, None, creds)
         built["Content-Length"] = str(len(body))
-        is_signed = self.sign_payloads and not self._base_url.is_https
-        digest = (known or hashlib.sha256(body).hexdigest()) if is_signed else "UNSIGNED-PAYLOAD"
+        signs_payload = self.sign_payloads and not self._base_url.is_https
+        digest = (
+            (known_sha256 or hashlib.sha256(body).hexdigest())
+            if signs_payload
+            else "UNSIGNED-PAYLOAD"
+        )
         built["x-amz-content-sha256"] = digest
         return built, date
 

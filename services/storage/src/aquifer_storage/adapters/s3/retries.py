@@ -40,15 +40,15 @@ class Retries:
     async def pause(
         self, error: RemoteStorageUnavailableError, *, has_new_credentials: bool = False
     ) -> None:
-        """Wait before the next attempt.
+        """Waits before the next attempt, or raises `error` if there is to be none.
+
+        There is none once the timeout would pass, or if the store has refused the credentials or
+        the bucket.
 
         Args:
-            error: the last attempt's error.
-            has_new_credentials: the credentials changed during the attempt, so even a rejection is retried
-                once.
-
-        Raises:
-            RemoteStorageUnavailableError: the given error, if no retry follows.
+            error: The last attempt's error.
+            has_new_credentials: The credentials changed during that attempt. The first time, even a
+                refusal is then retried, without a wait.
         """
         if has_new_credentials and not self._tried_new_credentials:
             self._tried_new_credentials = True
@@ -87,7 +87,11 @@ class RequestLimits:
         return self._of[operation]
 
     def slot(self, operation: str, key: str) -> AbstractAsyncContextManager[None]:
-        """Hold a permit for one request."""
+        """Returns a context manager that holds a permit of the right limit for one request.
+
+        Requests of store checks have their own limit. A change of a single object passes its key,
+        because a store may reject it without being overloaded.
+        """
         limit = self._limits["check"] if CHECK_FOLDER in key else self.of(operation)
         return limit.slot(key if operation in _CHANGES_OF_ONE_OBJECT else None)
 
