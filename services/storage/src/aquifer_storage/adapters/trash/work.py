@@ -1,4 +1,10 @@
-"""The steps of a restore and of an erasure."""
+"""The steps of the two kinds of trash request: a restore and an erasure.
+
+A restore gives the deleted records of a *source* topic to a new *target* topic. `pb.KeptRecords`
+has a source partition's two *starts*, its kept start and its log start. The records between them
+are deleted but can be restored. A deletion is *final* once its grace period has ended, and no
+restore may return such records.
+"""
 
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Sequence
@@ -41,8 +47,11 @@ _UNDECIDED: Final = "only read_uncommitted consumers get them, because no segmen
 
 @dataclass(frozen=True, slots=True)
 class TrashWork:
-    """Carries out requests. `save_kept_starts` returns once the bucket has the kept starts, so that
-    no rebuild undoes a request.
+    """Carries out trash requests.
+
+    Attributes:
+        save_kept_starts: Returns once the bucket has the kept starts, so that no rebuild undoes a
+            request.
     """
 
     storage: RemoteStorage
@@ -62,61 +71,84 @@ class TrashWork:
             await self._erase(attempt)
 
     async def _erase(self, attempt: Attempt) -> None:
+        """Erases the trash entries that the request covers, and adds the totals to the request."""
         request = attempt.request
         # A deletion that began before the kept start rose may still put its segment in the trash.
         failures = await attempt.await_arrivals()
         attempt.begin("erasing segments")
         listed = self.entries.of_topic(request.topic, KafkaUuid.parse(request.topic_id))
-        is_chosen = is_erased(request, await attempt.starts(), self.entries)
-        segments, size_bytes = await self.purge.erase(e async for e in listed if is_chosen(e))
+        is_covered = is_erased(request, await attempt.starts(), self.entries)
+        segments, size_bytes = await self.purge.erase(e async for e in listed if is_covered(e))
         request.erasure.segments += segments
         request.erasure.stored_bytes += size_bytes
         request.failures.extend(failures)
 
 
 class _Restoring:
-    """Gives a new topic the records between the source's two starts, and its other segments in the trash."""
+    """One attempt at a restore.
+
+    It gives the target the records between the source's kept start and log start, and the source's
+    other segments in the trash.
+    """
 
     def __init__(self, work: TrashWork, attempt: Attempt) -> None:
         self._work = work
         self._attempt = attempt
         self._metadata = attempt.metadata
         self._restore = attempt.request.restore
+        # By partition, the source's starts when the request was submitted.
         self._starts = {each.partition.partition: each for each in self._restore.starts}
+        # The fields to merge into the request at the end.
         self._result = pb.TrashRequest()
         self._failures: list[str] = []
+        # The ids of the target's segments that this attempt has replaced with corrected copies.
         self._replaced: set[KafkaUuid] = set()
 
     async def run(self) -> None:
+        """Gives the target its segments, records them in metadata, and saves the result."""
         attempt, restore = self._attempt, self._restore
-        late = await attempt.await_arrivals()
-        wanted = await self._restoration()
-        if not restore.reasons or TrashReason.BELOW_LOG_START in restore.reasons:
+        stalled_deletions = await attempt.await_arrivals()
+        restoration = await self._restoration()
+        wants_records_below_log_start = (
+            not restore.reasons or TrashReason.BELOW_LOG_START in restore.reasons
+        )
+        if wants_records_below_log_start:
             attempt.begin("tiering deleted records")
+            # Only a source in Apache Kafka has this id, and its tiering is not awaited.
             if not restore.target.kafka_cluster_id:
                 await while_it_changes(self._untiered)
-            # Before the trash is listed, so that a segment that moves there meanwhile is not missed.
+            # Copy before the trash is listed, so that a segment that moves there meanwhile is not
+            # missed.
             attempt.begin("copying deleted records")
             for start in restore.starts:
-                await self._copy_in_place(wanted, start)
+                await self._copy_in_place(restoration, start)
         attempt.begin("writing manifests")
-        stored = await self._collect(self._work.restore.restore(wanted))
+        restored = await self._collect(self._work.restore.restore(restoration))
         attempt.begin("recording segments")
-        held = {}
-        for number, segments in sorted(stored.items()):
-            where = wanted.partition(number)
-            corrected = await self._corrected(wanted, number, segments)
-            held[number] = await self._describe(where, await self._record(where, corrected))
-        await self._erase_replaced(wanted)
+        restored_offsets = {}
+        for partition, segments in sorted(restored.items()):
+            target = restoration.partition(partition)
+            corrected = await self._corrected(restoration, partition, segments)
+            restored_offsets[partition] = await self._describe(
+                target, await self._record(target, corrected)
+            )
+        await self._erase_replaced(restoration)
         if not restore.is_partial:
             untiered, missing = await self._untiered(), []
-            for number in sorted(held.keys() | self._starts.keys()):
-                missing += self._hand_over(number, held.get(number, []), untiered.get(number, ()))
+            for partition in sorted(restored_offsets.keys() | self._starts.keys()):
+                missing += self._settle_partition(
+                    partition, restored_offsets.get(partition, []), untiered.get(partition, ())
+                )
             self._failures = self._failures or missing
-        self._result.failures.extend(self._failures + late)
+        self._result.failures.extend(self._failures + stalled_deletions)
         await attempt.save(self._result)
 
     async def _restoration(self) -> Restoration:
+        """Returns the description of which trash entries go to which target.
+
+        An entry is spared, which means left in the trash, if an open erasure covers it. It is also
+        spared if it lies below the kept start and had expired when the restore was requested.
+        """
         request, target = self._attempt.request, self._restore.target
         erasures = [
             is_erased(other, self._starts, self._work.entries)
@@ -124,10 +156,10 @@ class _Restoring:
             if other.topic_id == request.topic_id and other.HasField("erasure")
         ]
 
-        def is_due(entry: TrashEntry) -> bool:
-            number = self._work.entries.partition_of(entry).partition
-            is_passed = entry.end_offset in _final(self._starts.get(number))[0]
-            return is_passed and entry.kept_until_ms <= request.requested_ms
+        def is_expired(entry: TrashEntry) -> bool:
+            partition = self._work.entries.partition_of(entry).partition
+            is_below_kept_start = entry.end_offset in _final_offsets(self._starts.get(partition))[0]
+            return is_below_kept_start and entry.kept_until_ms <= request.requested_ms
 
         return Restoration(
             topic=request.topic,
@@ -138,23 +170,43 @@ class _Restoring:
             cluster_id=self._restore.cluster_id,
             external=bool(target.kafka_cluster_id),
             kafka_cluster_id=target.kafka_cluster_id,
-            is_spared=lambda entry: any(is_taken(entry) for is_taken in (is_due, *erasures)),
+            is_spared=lambda entry: any(
+                applies_to(entry) for applies_to in (is_expired, *erasures)
+            ),
         )
 
     async def _untiered(self) -> dict[int, range]:
-        """Returns the deleted offsets that leaders still hold. Managers have them tiered while the request is open."""
-        now = await self._attempt.starts()
-        firsts = {key: max(each.tiered_offset, each.kept_start_offset) for key, each in now.items()}
-        ends = {key: each.log_start_offset for key, each in self._starts.items() if key in now}
-        return {key: range(firsts[key], end) for key, end in ends.items() if firsts[key] < end}
+        """Returns, by source partition, the deleted offsets that are not tiered yet.
+
+        Only the leaders hold those records. Managers have them tiered while the request is open.
+        """
+        current_starts = await self._attempt.starts()
+        firsts = {
+            partition: max(each.tiered_offset, each.kept_start_offset)
+            for partition, each in current_starts.items()
+        }
+        ends = {
+            partition: each.log_start_offset
+            for partition, each in self._starts.items()
+            if partition in current_starts
+        }
+        return {
+            partition: range(firsts[partition], end)
+            for partition, end in ends.items()
+            if firsts[partition] < end
+        }
 
     async def _copy_in_place(self, wanted: Restoration, start: pb.KeptRecords) -> None:
-        """Copies the deleted records in segments that the source still has. Segments may be merged meanwhile."""
+        """Copies to the target the deleted records in segments that a source partition still has.
+
+        Segments may be merged meanwhile, so it lists them up to `_COPY_ROUNDS` times, and each time
+        copies from the segments that it has not tried yet.
+        """
         tried: set[str] = set()
         deleted = range(start.kept_start_offset, start.log_start_offset)
         for _ in range(_COPY_ROUNDS if deleted else 0):
-            # The newest first, because expiration moves whole ones to the trash from the other end,
-            # and that needs no copy.
+            # Start with the newest segment. Expiration meanwhile moves the oldest ones to the
+            # trash, from where they are restored without a copy.
             segments = [
                 each
                 for each in reversed(await self._segments(convert.tip_from_pb(start.partition)))
@@ -168,70 +220,93 @@ class _Restoring:
                 return
             tried.update(each.segment_id.id for each in segments)
             sources = map(convert.segment_metadata_from_pb, segments)
-            parts = [Part(e, min(e.end_offset, deleted[-1]), _final(start)) for e in sources]
+            parts = [
+                Part(e, min(e.end_offset, deleted[-1]), _final_offsets(start)) for e in sources
+            ]
             await self._collect(copy_parts(self._work.storage, wanted, parts))
 
-    def _has_final_part(self, number: int, first: int, last: int) -> bool:
-        """Whether the deletion of some of these offsets is final.
+    def _is_partly_final(self, partition: int, first: int, last: int) -> bool:
+        """Returns whether the deletion of some, but not all, offsets from `first` to `last` is final.
 
-        If that of all is, their segment was kept on other terms.
+        If it is final for all of them, their segment was kept in the trash on other terms.
         """
         whole = [range(first, last + 1)]
-        return without(whole, _final(self._starts.get(number))) not in ([], whole)
+        return without(whole, _final_offsets(self._starts.get(partition))) not in ([], whole)
 
     async def _corrected(
         self, wanted: Restoration, number: int, stored: Sequence[segment_pb2.StoredSegment]
     ) -> list[segment_pb2.StoredSegment]:
-        """Replaces segments with copies that lack the finally deleted records, know the outcomes of
-        the log's last transactions, and have the batches that only an overlapping segment had.
+        """Returns target partition `number`'s segments, some replaced with corrected copies.
+
+        A segment is copied, and then deleted, if the copy does at least one of the following:
+
+        - It leaves out records whose deletion is final.
+        - It adds the outcomes of transactions that are open at the end of the restored log.
+        - It adds spare batches, which only an overlapping segment has.
         """
-        storage, kept, replaced = self._work.storage, [], []
+        storage, result, replaced = self._work.storage, [], []
         source = TopicIdPartition(wanted.topic_id, wanted.topic, number)
-        segments = [convert.segment_metadata_from_pb(each.metadata) for each in stored]
-        end_offset, overlaps = max(each.end_offset for each in segments), overlaps_among(segments)
-        for each, segment in zip(stored, segments, strict=True):
+        segments = [convert.segment_metadata_from_pb(item.metadata) for item in stored]
+        end_offset, overlaps = max(item.end_offset for item in segments), overlaps_among(segments)
+        for item, segment in zip(stored, segments, strict=True):
+            # By a transaction's first offset, whether it commits; None if that is unknown.
             outcomes = {}
             if segment.end_offset == end_offset:
                 listed = await self._segments(source)
                 later = (convert.segment_metadata_from_pb(e) for e in listed if e.state == FINISHED)
                 outcomes = await find_outcomes(storage, segment, later)
-            if unknown := [first for first, commits in outcomes.items() if commits is None]:
-                self._fail(number, range(min(unknown), end_offset + 1), _UNDECIDED)
-            has_final = self._has_final_part(number, segment.start_offset, segment.end_offset)
+            if undecided := [first for first, commits in outcomes.items() if commits is None]:
+                self._fail(number, range(min(undecided), end_offset + 1), _UNDECIDED)
+            is_partly_final = self._is_partly_final(
+                number, segment.start_offset, segment.end_offset
+            )
             spares = await find_spare_batches(
                 storage, segment, overlaps.get(segment.segment_id, ())
             )
-            copies, gains = [], bool(spares) or len(unknown) < len(outcomes)
-            if gains or (has_final and await self._work.restore.is_linked(segment)):
-                final = _final(self._starts.get(number)) if has_final else ()
+            copies, copy_adds_something = [], bool(spares) or len(undecided) < len(outcomes)
+            if copy_adds_something or (
+                is_partly_final and await self._work.restore.is_linked(segment)
+            ):
+                final = _final_offsets(self._starts.get(number)) if is_partly_final else ()
                 part = Part(segment, segment.end_offset, final, outcomes, spares)
                 copies = (await self._collect(copy_parts(storage, wanted, [part])))[number]
             if copies:
                 replaced.append(segment)
-            kept += copies or [each]
+            result += copies or [item]
         for segment in replaced:
             await storage.delete_segment(segment)
             self._replaced.add(segment.segment_id.id)
-        return kept
+        return result
 
-    async def _erase_replaced(self, wanted: Restoration) -> None:
-        """Erases what `_corrected` has deleted.
+    async def _erase_replaced(self, restoration: Restoration) -> None:
+        """Erases from the trash the target's segments that were replaced with corrected copies.
 
-        Of an earlier attempt's, it recognises what has finally deleted records.
+        The ids of those that an earlier attempt replaced are unknown. Such a segment is recognised
+        only if the deletion of part of its offsets is final.
         """
         entries = self._work.entries
 
         def is_replaced(entry: TrashEntry) -> bool:
-            place = entries.partition_of(entry).partition, entry.start_offset, entry.end_offset
-            return entries.id_of(entry) in self._replaced or self._has_final_part(*place)
+            partition_and_offsets = (
+                entries.partition_of(entry).partition,
+                entry.start_offset,
+                entry.end_offset,
+            )
+            return entries.id_of(entry) in self._replaced or self._is_partly_final(
+                *partition_and_offsets
+            )
 
-        listing = partial(entries.of_topic, wanted.target_topic, wanted.target_topic_id)
+        listing = partial(entries.of_topic, restoration.target_topic, restoration.target_topic_id)
         if [entry async for entry in listing() if is_replaced(entry)]:
             await self._work.purge.erase(entry async for entry in listing() if is_replaced(entry))
 
     async def _collect(
         self, pages: AsyncGenerator[list[StoredSegment | str]]
     ) -> dict[int, list[segment_pb2.StoredSegment]]:
+        """Returns the segments in `pages`, grouped by partition, and counts them as progress.
+
+        A string in a page is a failure message, and is added to the restore's failures.
+        """
         found = defaultdict(list)
         async with aclosing(pages):
             async for page in pages:
@@ -240,8 +315,8 @@ class _Restoring:
                     if isinstance(each, str):
                         self._failures.append(each)
                     else:
-                        number = each.metadata.topic_id_partition.partition
-                        found[number].append(convert.stored_segment_to_pb(each))
+                        partition = each.metadata.topic_id_partition.partition
+                        found[partition].append(convert.stored_segment_to_pb(each))
         return found
 
     async def _segments(
@@ -254,8 +329,11 @@ class _Restoring:
     async def _record(
         self, where: TopicIdPartition, stored: Sequence[segment_pb2.StoredSegment]
     ) -> list[range]:
-        """Records the segments that make a partition's log, deletes the others, and returns the
-        offsets of the former.
+        """Records in metadata the stored segments that form a target partition's log.
+
+        Segments that are redundant or unusable, and that metadata does not know, are deleted.
+        Redundant ones stay if metadata refused any segment. Returns the offsets of each segment of
+        the log.
         """
         # No broker works on the new topic, so a copy that an earlier attempt has started is finished.
         plans = plan_partition(stored, await self._segments(where), 0, offline=True)
@@ -266,20 +344,24 @@ class _Restoring:
             response = await self._metadata.record_restored_segments(
                 segments=[plan.finished() for plan in page]
             )
+            # A page is recorded whole or not at all, and not if its segments overlap.
             if not response.is_recorded:
                 refused += [plan for plan in page if not await self._add(where.partition, plan)]
             self._attempt.request.done += len(page)
         for plan in plans:
             if plan.action is Action.HOLD:
                 self._fail(where.partition, plan.offsets, "they could return an erased key")
-            is_spare = plan.action in (Action.SUPERSEDED, Action.RETIRE) and not refused
-            if (is_spare or plan.action is Action.HOLD) and not plan.has_row:
-                spare = convert.segment_metadata_from_pb(plan.metadata)
-                await self._work.storage.delete_segment(spare)
+            is_redundant = plan.action in (Action.SUPERSEDED, Action.RETIRE) and not refused
+            if (is_redundant or plan.action is Action.HOLD) and not plan.has_row:
+                unused = convert.segment_metadata_from_pb(plan.metadata)
+                await self._work.storage.delete_segment(unused)
         return [plan.offsets for plan in plans if plan.is_readable and plan not in refused]
 
     async def _add(self, number: int, plan: PlannedSegment) -> bool:
-        """Records a segment that overlaps others, and returns whether it was accepted."""
+        """Records one segment of partition `number`, and returns whether metadata accepted it.
+
+        The segment may overlap others. A refusal is added to the restore's failures.
+        """
         try:
             if not plan.is_known:
                 await self._metadata.add_remote_log_segment_metadata(metadata=plan.started())
@@ -291,54 +373,83 @@ class _Restoring:
         return True
 
     async def _describe(self, where: TopicIdPartition, segments: Sequence[range]) -> list[range]:
-        """Adds a partition to the result, and returns its offsets.
+        """Adds a target partition's offsets and gaps to the result, and returns the offset ranges.
 
-        It starts at the source's kept start if that is in its first segment.
+        `segments` has the offsets of each recorded segment. If the source's kept start falls inside
+        the first segment, the target's log is made to start there.
         """
-        number, held = where.partition, merged(segments)
-        if not held:
+        partition, restored = where.partition, merged(segments)
+        if not restored:
             return []
-        kept = self._starts.get(number, pb.KeptRecords()).kept_start_offset
-        if held[0].start < kept < min(each.stop for each in segments):
-            held, tip = without(held, [range(kept)]), convert.tip_to_pb(where)
-            await self._metadata.update_earliest_log_offset(topic_id_partition=tip, offset=kept)
-            self._result.kept_starts.add(partition=tip, offset=kept)
-        whole, result = range(held[0].start, held[-1].stop), self._result.restore
+        kept_start = self._starts.get(partition, pb.KeptRecords()).kept_start_offset
+        if restored[0].start < kept_start < min(each.stop for each in segments):
+            restored, tip = without(restored, [range(kept_start)]), convert.tip_to_pb(where)
+            await self._metadata.update_earliest_log_offset(
+                topic_id_partition=tip, offset=kept_start
+            )
+            self._result.kept_starts.add(partition=tip, offset=kept_start)
+        whole, result = range(restored[0].start, restored[-1].stop), self._result.restore
         result.partitions.add(
-            partition=number, segments=len(segments), start_offset=whole.start, end_offset=whole[-1]
+            partition=partition,
+            segments=len(segments),
+            start_offset=whole.start,
+            end_offset=whole[-1],
         )
-        for gap in without([whole], held):
-            result.gaps.add(partition=number, start_offset=gap.start, end_offset=gap.stop)
-        return held
+        for gap in without([whole], restored):
+            result.gaps.add(partition=partition, start_offset=gap.start, end_offset=gap.stop)
+        return restored
 
-    def _hand_over(self, number: int, held: Sequence[range], untiered: Container[int]) -> list[str]:
-        """Ends the source's grace period up to the first offset that has not returned.
+    def _settle_partition(
+        self, partition: int, restored: Sequence[range], untiered: Container[int]
+    ) -> list[str]:
+        """Raises a source partition's kept start in the result, and reports what is still missing.
 
-        Returns a clause for each range of those.
+        The new kept start is the first offset that was not restored, which ends the grace period of
+        the restored records below it. Returns a failure message for each range of offsets that the
+        trash owes but has not restored.
+
+        Args:
+            restored: The offsets that the target partition has got, in ascending order.
+            untiered: The deleted offsets that are not tiered yet.
         """
-        owed = [range(held[0].start, held[-1].stop)] if held else []
-        final = _final(start := self._starts.get(number))
+        owed = [range(restored[0].start, restored[-1].stop)] if restored else []
+        final = _final_offsets(start := self._starts.get(partition))
         if start:
-            stored = start.stored_offset if start.HasField("stored_offset") else start.tiered_offset
-            in_place = max(start.kept_start_offset, min(stored, start.tiered_offset))
-            if held and (held[0].start <= in_place or in_place >= start.log_start_offset):
-                done = next(each for each in merged([*held, *final]) if held[0].start in each)
-                self._result.kept_starts.add(partition=start.partition, offset=done.stop)
+            first_stored = (
+                start.stored_offset if start.HasField("stored_offset") else start.tiered_offset
+            )
+            first_outside_trash = max(
+                start.kept_start_offset, min(first_stored, start.tiered_offset)
+            )
+            if restored and (
+                restored[0].start <= first_outside_trash
+                or first_outside_trash >= start.log_start_offset
+            ):
+                settled = next(
+                    each for each in merged([*restored, *final]) if restored[0].start in each
+                )
+                self._result.kept_starts.add(partition=start.partition, offset=settled.stop)
+            # The time is 0 if the topic has no trash or the partition is deleted.
             if start.kept_until_ms:
-                first = start.owed_offset if start.HasField("owed_offset") else in_place
-                first = min(first, in_place, *(each.start for each in owed))
-                owed.append(range(first, start.log_start_offset))
-        gaps = (each for each in self._restore.accepted if each.partition == number)
+                first_owed = (
+                    start.owed_offset if start.HasField("owed_offset") else first_outside_trash
+                )
+                first_owed = min(first_owed, first_outside_trash, *(each.start for each in owed))
+                owed.append(range(first_owed, start.log_start_offset))
+        gaps = (each for each in self._restore.accepted if each.partition == partition)
         accepted = [range(each.start_offset, each.end_offset) for each in gaps]
-        missing = merged(without(owed, [*held, *accepted, *final]))
+        missing = merged(without(owed, [*restored, *accepted, *final]))
         awaited = () if self._restore.target.kafka_cluster_id else untiered
-        return [failure(number, e, _UNTIERED if e[-1] in awaited else _GONE) for e in missing]
+        return [failure(partition, e, _UNTIERED if e[-1] in awaited else _GONE) for e in missing]
 
     def _fail(self, number: int, offsets: range, cause: str) -> None:
         self._failures.append(failure(number, offsets, cause))
 
 
-def _final(start: pb.KeptRecords | None) -> list[range]:
-    """Returns the offsets that no restore may return, those below the kept start first."""
+def _final_offsets(start: pb.KeptRecords | None) -> list[range]:
+    """Returns the ranges of offsets that no restore may return, because their deletion is final.
+
+    The first range is always the one below the kept start.
+    """
     later = (range(each.start_offset, each.end_offset) for each in start.final) if start else ()
     return [range(start.kept_start_offset if start else 0), *later]
