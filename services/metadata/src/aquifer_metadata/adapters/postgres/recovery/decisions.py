@@ -1,9 +1,13 @@
 """Keeps the outcome of a transaction until its markers would survive the loss of the database.
 
-A commit publishes its group offsets before any marker exists. A manifest with those offsets must
-therefore wait for the markers, or carry the decision, which needs a coordinator epoch of its own. A
-coordinator that waits for the manifest chooses one beforehand. A restore turns each decision into a
-complete transaction under an id of its own, which expires like any other.
+A *decision* is a transaction's outcome, together with a coordinator epoch that no earlier marker of
+its producer has. A transaction is *prepared* while its outcome is settled but its markers may be
+missing.
+
+A commit publishes its group offsets before any marker exists. A cluster manifest with those offsets
+must therefore wait for the markers, or carry the decision. A transaction coordinator that waits for
+the manifest chooses the decision's epoch beforehand. A restore stores each decision as a complete
+transaction under a made-up transactional id, which expires like any other.
 """
 
 import asyncio
@@ -68,8 +72,8 @@ class Prepared(NamedTuple):
     """The transactions that are decided, and may still lack markers.
 
     Attributes:
-        decisions: Those with an epoch of their own.
-        others: A key for each of the rest.
+        decisions: The transactions that have a coordinator epoch of their own.
+        others: A key for each of the remaining transactions, which `await_markers` takes.
     """
 
     decisions: list[StoredDecision]
@@ -77,7 +81,7 @@ class Prepared(NamedTuple):
 
 
 async def prepared_transactions(connection: AsyncConnection) -> Prepared:
-    """Returns the prepared transactions."""
+    """Returns the prepared transactions: as decisions if they have an epoch of their own, else as keys."""
     query = select(transaction_log).where(IS_PREPARED, _COLUMNS.decided_epoch > 0)
     others = select(_NAME).where(IS_PREPARED, _COLUMNS.decided_epoch == 0)
     return Prepared(
@@ -99,7 +103,11 @@ async def recovered_decisions(connection: AsyncConnection) -> list[StoredDecisio
 
 
 async def await_markers(database: Database, keys: Sequence[str]) -> list[StoredDecision]:
-    """Waits up to a second for prepared transactions to complete, and returns the decisions of those that do not."""
+    """Waits up to a second for the prepared transactions with these keys to complete.
+
+    Returns the decisions of the transactions that do not complete. Their coordinator epoch is
+    raised first, which fences their coordinator and gives each decision an epoch of its own.
+    """
     is_awaited = IS_PREPARED & (any_(literal(list(keys), ARRAY(Text))) == _NAME)
     fence = update(transaction_log).where(is_awaited).values(TAKEOVER).returning(transaction_log)
 
@@ -124,11 +132,11 @@ async def marker_rounds(database: Database) -> dict[int, int]:
 async def replace_transactions(
     connection: AsyncConnection, decisions: Iterable[StoredDecision], journaled: Container[str]
 ) -> None:
-    """Discards all transactional ids, whose outdated state could end a later transaction, and
-    stores decisions instead.
+    """Replaces all stored transactions with one complete transaction for each decision.
 
-    Partition leaders apply the decisions. `journaled` has the ids of coordinated topics, whose
-    markers the rebuild writes itself.
+    The old transactional ids are discarded because their outdated state could end a later
+    transaction. Partition leaders apply the decisions. `journaled` has the ids of the coordinated
+    topics; their partitions are left out, because the rebuild writes their markers itself.
     """
     await connection.execute(delete(transaction_log))
     now_s = await connection.scalar(select(func.extract("epoch", func.now())))
@@ -149,8 +157,11 @@ async def replace_transactions(
             version=1,
             last_ended=bytes.fromhex(decision.last_ended),
         )
-        if led := [partition for partition in decision.partitions if partition[0] not in journaled]:
-            rows[state.transactional_id] = transaction_values(state) | {"partitions": led}
+        # Each partition is (topic id, topic name, partition number).
+        if for_leaders := [
+            partition for partition in decision.partitions if partition[0] not in journaled
+        ]:
+            rows[state.transactional_id] = transaction_values(state) | {"partitions": for_leaders}
     if rows:
         await connection.execute(insert(transaction_log), list(rows.values()))
 
@@ -161,6 +172,7 @@ async def _decisions(statement: Executable, connection: AsyncConnection) -> list
 
 
 def _stored(row: TransactionRow) -> StoredDecision:
+    """Converts the row of a prepared or complete transaction to its decision in the manifest."""
     state = transaction_from_row(row)
     return StoredDecision(
         producer_id=state.marker_producer.producer_id,

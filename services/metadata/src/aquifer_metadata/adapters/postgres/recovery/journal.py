@@ -1,4 +1,10 @@
-"""Stores a rebuilt journal. The `aquifer` command computes it from the bucket, and sends it in parts."""
+"""Stores a rebuilt journal. The `aquifer` command computes it from the bucket, and sends it in parts.
+
+The rebuild holds every shard's lease until the last part, which brings the new *heads*: the
+sequence number and hash of each shard's last round. A rebuild is identified by the cluster version
+that its restore has set. A *log* is a coordinated partition's state, and a *chunk* holds the
+journal entries of a range of its offsets.
+"""
 
 import uuid
 from collections import defaultdict
@@ -33,6 +39,7 @@ from aquifer_metadata.domain.recovery.ports import JournalPart, KnownLog
 
 _SHARD: Final = tables.journal_shard.c
 _FOR_EVER: Final = timedelta(days=36_500)
+_NO_LEADER_EPOCH: Final = -1
 # The row keeps the name of a topic that is newer than the manifest.
 _NAME_PARTITION: Final = text("""
 INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, version)
@@ -60,33 +67,41 @@ def known_logs(
     *,
     in_trash: bool = False,
 ) -> list[KnownLog]:
-    """Returns the coordinated partitions to restore: those of the existing topics, or those in the
-    trash.
+    """Describes each coordinated partition whose journal must be rebuilt.
 
-    Their offsets come from the stored manifest, as the database may hold an earlier attempt. So do
-    the leader `epochs`, if given.
+    Args:
+        newest: The manifest that is being restored. It supplies the topics.
+        stored: The manifest from the bucket. It supplies the end offsets, and can raise the log
+            starts, because the database may hold the result of an earlier attempt.
+        gaps: The recorded gaps, by topic id.
+        decisions: The outcomes of transactions whose markers may be missing.
+        epochs: Leader epochs from the stored manifest, which replace those of `newest`.
+        in_trash: Whether to describe the topics in the trash instead of the existing ones.
     """
     topics = stored.topics if stored else ()
-    written = {(t.topic_id, info.partition): info for t in topics for info in t.partitions}
-    decided, recorded = defaultdict(list), defaultdict(list)
+    stored_partitions = {
+        (t.topic_id, info.partition): info for t in topics for info in t.partitions
+    }
+    decisions_by_log, gaps_by_log = defaultdict(list), defaultdict(list)
     for stored_decision in decisions:
         for topic_id, _, number in stored_decision.partitions:
-            decided[topic_id, number].append(stored_decision.decision)
-    for key, of_topic in gaps.items():
-        for gap in of_topic:
-            recorded[key, gap.partition, gap.accepted].append(gap._asdict())
+            decisions_by_log[topic_id, number].append(stored_decision.decision)
+    for gap_topic_id, topic_gaps in gaps.items():
+        for gap in topic_gaps:
+            gaps_by_log[gap_topic_id, gap.partition, gap.accepted].append(gap._asdict())
     logs = []
-    # A topic that is only reserved gets its logs when it is created, since it may still receive segments.
+    # An entry with `restored_from` only reserves a topic for a restore from the trash. That topic
+    # gets its logs when it is created, since it may still receive segments.
     trashed = (kept.as_topic() for kept in newest.trash if kept.restored_from is None)
     for topic in trashed if in_trash else newest.topics:
         if not is_coordinated(topic.configs) or is_being_copied(topic.configs):
             continue
         for partition in topic.partitions:
-            old = written.get((topic.topic_id, partition.partition))
-            starts = (
+            stored_partition = stored_partitions.get((topic.topic_id, partition.partition))
+            start_offsets = (
                 partition.log_start_offset,
-                old and old.log_start_offset,
-                old and old.journal_start_offset,
+                stored_partition and stored_partition.log_start_offset,
+                stored_partition and stored_partition.journal_start_offset,
             )
             topic_id = str(from_uuid(topic.topic_id))
             logs.append(
@@ -96,12 +111,12 @@ def known_logs(
                     leader_epoch=epochs.get(
                         (topic.topic_id, partition.partition), partition.leader_epoch
                     ),
-                    log_start_offset=max(start or 0 for start in starts),
-                    end_offset=old.end_offset if old else 0,
+                    log_start_offset=max(start or 0 for start in start_offsets),
+                    end_offset=stored_partition.end_offset if stored_partition else 0,
                     timestamp_type=topic.configs.get("message.timestamp.type", "").strip(),
-                    accepted_gaps=recorded[topic.topic_id, partition.partition, True],
-                    open_gaps=recorded[topic.topic_id, partition.partition, False],
-                    decisions=decided[topic_id, partition.partition],
+                    accepted_gaps=gaps_by_log[topic.topic_id, partition.partition, True],
+                    open_gaps=gaps_by_log[topic.topic_id, partition.partition, False],
+                    decisions=decisions_by_log[topic_id, partition.partition],
                     is_compacted=is_compacted_remotely(topic.configs),
                     shard=partition.shard,
                 )
@@ -110,25 +125,40 @@ def known_logs(
 
 
 async def hold_journal(connection: AsyncConnection, version: int, *, is_own: bool) -> None:
-    """Takes every shard's lease until the last part is stored.
+    """Takes every shard's lease for the rebuild with this `version`, until its last part is stored.
 
-    If the journal `is_own`, its rounds and chunks stay as a further source.
+    `is_own` says that the journal in the database is that of the restored cluster. Its rounds and
+    chunks then stay, as a further source for the rebuild. Another cluster's journal is deleted.
     """
     if not is_own:
         for table in (tables.journal, tables.coordinated_chunk, tables.coordinated_log):
             await connection.execute(delete(table))
         await connection.execute(delete(tables.journal_shard).where(_SHARD.shard != FIRST_SHARD))
-    held = {"owner": _holder(version), "address": "", "lease_expires_at": func.now() + _FOR_EVER}
+    held = {
+        "owner": _lease_owner(version),
+        "address": "",
+        "lease_expires_at": func.now() + _FOR_EVER,
+    }
     await start_shards(connection)
     await connection.execute(update(tables.journal_shard).values(term=_SHARD.term + 1, **held))
 
 
 async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
-    """Stores a part of the rebuilt journal, and returns whether that completed it. See `RestoreJournal`."""
+    """Stores one part of the rebuilt journal, and returns whether that completed the journal.
+
+    Only the last part has a `head`. Repeating it changes nothing and returns False.
+
+    Raises:
+        ConcurrentUpdateError: The part's rebuild does not hold the leases.
+        InvalidRequestError: A chunk does not end in the part's WAL epoch.
+    """
     query = select(_SHARD.owner, _SHARD.head_hash).where(_SHARD.shard == FIRST_SHARD)
     shard = (await connection.execute(query)).one_or_none()
-    if shard is None or shard.owner != _holder(part.version):
-        if shard is not None and part.head is not None and shard.head_hash == part.head.hash:
+    if shard is None or shard.owner != _lease_owner(part.version):
+        repeats_last_part = (
+            shard is not None and part.head is not None and shard.head_hash == part.head.hash
+        )
+        if repeats_last_part:
             return False
         raise ConcurrentUpdateError("another rebuild has begun, or this one has not")
     if any(chunk.last_wal_epoch != part.wal_epoch for chunk in part.chunks):
@@ -160,43 +190,51 @@ async def keep_only_logs_of(connection: AsyncConnection, topic_ids: Collection[u
 
 
 async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
-    rows, partitions, continued = [], [], []
-    for log, topic, rewind_offset, position, gaps in part.logs:
+    """Stores the logs of one part with their gaps, and moves groups back to each log's `rewind_offset`.
+
+    The groups go back because later records may have moved to other offsets. A large producer
+    snapshot takes several entries of `part.logs`, and each after the first only adds its bytes.
+    """
+    log_rows, partitions, continuations = [], [], []
+    for log, topic, rewind_offset, producers_position, gaps in part.logs:
         await record_gaps(connection, to_uuid(split_key(log.key)[0]), gaps)
-        if position:
-            continued.append(_row({"key": log.key, "position": position, "data": log.producers}))
+        if producers_position:  # The entry continues the snapshot of an earlier entry.
+            continuations.append(
+                _row({"key": log.key, "position": producers_position, "data": log.producers})
+            )
             continue
         fields = log._asdict() | log.bounds._asdict() | {"shard": part.shard}
         del fields["bounds"]
-        rows.append(_row(fields))
+        log_rows.append(_row(fields))
         partitions.append(_row({"key": log.key, "topic": topic, "offset": rewind_offset}))
-    await _upsert(connection, tables.coordinated_log, rows)
+    await _upsert(connection, tables.coordinated_log, log_rows)
     if partitions:
         await connection.execute(_NAME_PARTITION, partitions)
         await connection.execute(_REWIND, partitions)
-        moved = [
-            ResumedLog(row["topic_id"], row["partition"], -1, row["offset"])
+        rewound = [
+            ResumedLog(row["topic_id"], row["partition"], _NO_LEADER_EPOCH, row["offset"])
             for row in partitions
             if row["offset"] is not None
         ]
-        if moved:
-            await rewind_saved_groups(connection, moved)
-    if continued:
-        await connection.execute(_CONTINUE_PRODUCERS, continued)
+        if rewound:
+            await rewind_saved_groups(connection, rewound)
+    if continuations:
+        await connection.execute(_CONTINUE_PRODUCERS, continuations)
 
 
 async def _release(connection: AsyncConnection, heads: Mapping[int, Head], wal_epoch: int) -> None:
-    """Sets the new heads, deletes older rounds and chunks, and frees the leases. A shard without a head starts empty.
+    """Gives the shards their new heads, deletes the old journal's rounds and chunks, and frees the leases.
 
-    Each restore's chunks have a WAL epoch of their own.
+    A shard that is not in `heads` starts empty. Each rebuild's chunks end in a WAL epoch of their
+    own, so any chunk that does not end in `wal_epoch` is an old one.
     """
     chunk = tables.coordinated_chunk
     await connection.execute(delete(chunk).where(chunk.c.last_wal_epoch != wal_epoch))
     await connection.execute(delete(tables.journal))
     await start_shards(connection, max(heads))
-    start = start_of(generation_of(heads[FIRST_SHARD].sequence))
+    empty_head = start_of(generation_of(heads[FIRST_SHARD].sequence))
     for shard in (await connection.scalars(select(_SHARD.shard).order_by(_SHARD.shard))).all():
-        head = heads.get(shard, start)
+        head = heads.get(shard, empty_head)
         await connection.execute(
             update(tables.journal_shard)
             .where(_SHARD.shard == shard)
@@ -214,6 +252,7 @@ async def _release(connection: AsyncConnection, heads: Mapping[int, Head], wal_e
 async def _upsert(
     connection: AsyncConnection, table: Table, rows: Sequence[dict[str, Any]]
 ) -> None:
+    """Inserts rows that all have the same columns, and overwrites the rows that already exist."""
     if rows:
         statement = insert(table)
         values = {name: statement.excluded[name] for name in rows[0]}
@@ -227,5 +266,5 @@ def _row(fields: dict[str, Any]) -> dict[str, Any]:
     return fields | {"topic_id": to_uuid(topic_id), "partition": partition}
 
 
-def _holder(version: int) -> str:
+def _lease_owner(version: int) -> str:
     return f"rebuild-{version}"

@@ -1,8 +1,11 @@
-"""Lets a repeated rebuild decide anew how far groups must go back.
+"""Lets a repeated rebuild decide anew how far consumer groups and share groups must go back.
 
-An earlier attempt has moved them back to where the mirror had a hole or ended. If the missing
-objects have arrived since, no record has moved, and an exactly-once application that stayed there
-would repeat its results.
+An earlier attempt has moved the groups back to where the mirror had a hole or ended. If the missing
+objects have arrived since, no record has changed its offset, and an exactly-once application that
+stayed at the earlier offset would repeat its results.
+
+A *position* here is a committed offset or a share group's start offset. `current` is the manifest
+of the database, and `stored` is the manifest from the bucket.
 """
 
 import uuid
@@ -26,39 +29,46 @@ type _Row = dict[str, Any]
 async def undo_rewinds(
     connection: AsyncConnection, current: ClusterManifest, stored: ClusterManifest
 ) -> Epochs:
-    """Gives the groups of coordinated topics in `current` their stored positions again, unless a
-    broker has run since the last restore.
+    """Moves the groups of coordinated topics in `current` forward to their positions in `stored` again.
+
+    Does nothing if a broker has run since the last restore.
 
     Returns:
-        The leader epochs that go with those positions, by topic id and partition. The rebuild needs
-        them to find the records that any attempt has moved.
+        The leader epochs that go with those positions, by topic id and partition; empty if nothing
+            was done. The rebuild needs the epochs to find the records that any attempt has moved.
     """
     if await connection.scalar(text(f"SELECT {HAD_BROKERS}")):
         return {}
-    topics = [*stored.topics, *(kept.as_topic() for kept in stored.trash)]
+    topics = [*stored.topics, *(trashed.as_topic() for trashed in stored.trash)]
     topics = [topic for topic in topics if is_coordinated(topic.configs)]
     names, ids = {topic.name for topic in topics}, {str(topic.topic_id) for topic in topics}
-    live = stored.model_dump(mode="json", include={"group_offsets", "share_states"})
-    offsets, shares = live["group_offsets"], live["share_states"]
-    for kept in stored.trash:
-        offsets += kept.group_offsets
-        shares += kept.share_states
-    commits = {_commit(row): row for row in offsets if row["topic"] in names}
-    starts = {_share(row): row for row in shares if row["topic_id"] in ids}
+    stored_json = stored.model_dump(mode="json", include={"group_offsets", "share_states"})
+    offsets, shares = stored_json["group_offsets"], stored_json["share_states"]
+    for trashed in stored.trash:
+        offsets += trashed.group_offsets
+        shares += trashed.share_states
+    stored_commits = {_commit(row): row for row in offsets if row["topic"] in names}
+    stored_starts = {_share(row): row for row in shares if row["topic_id"] in ids}
 
-    def raised_offsets(rows: Iterable[_Row]) -> list[_Row]:
-        return [_raised(row, commits.get(_commit(row)), "offset", "leader_epoch") for row in rows]
+    def raised_offsets(current_json: Iterable[_Row]) -> list[_Row]:
+        return [
+            _raised(row, stored_commits.get(_commit(row)), "offset", "leader_epoch")
+            for row in current_json
+        ]
 
-    def raised_shares(rows: Iterable[_Row]) -> list[_Row]:
-        return [_raised(row, starts.get(_share(row)), "start_offset", "ranges") for row in rows]
+    def raised_shares(current_json: Iterable[_Row]) -> list[_Row]:
+        return [
+            _raised(row, stored_starts.get(_share(row)), "start_offset", "ranges")
+            for row in current_json
+        ]
 
-    rows = current.model_dump(mode="json", include={"group_offsets", "share_states"})
+    current_json = current.model_dump(mode="json", include={"group_offsets", "share_states"})
     current.replace_positions(
-        raised_offsets(rows["group_offsets"]), raised_shares(rows["share_states"])
+        raised_offsets(current_json["group_offsets"]), raised_shares(current_json["share_states"])
     )
-    for kept in current.trash:
-        kept.group_offsets = raised_offsets(kept.group_offsets)
-        kept.share_states = raised_shares(kept.share_states)
+    for trashed in current.trash:
+        trashed.group_offsets = raised_offsets(trashed.group_offsets)
+        trashed.share_states = raised_shares(trashed.share_states)
     return {
         (topic.topic_id, partition.partition): partition.leader_epoch
         for topic in topics
@@ -76,6 +86,7 @@ def _share(row: _Row) -> tuple[str, str, int]:
 
 
 def _raised(row: _Row, stored: _Row | None, position: str, detail: str) -> _Row:
+    """Returns `row` with the fields `position` and `detail` of `stored`, if the stored position is ahead."""
     if stored is None or stored[position] <= row[position]:
         return row
     return row | {position: stored[position], detail: stored[detail]}

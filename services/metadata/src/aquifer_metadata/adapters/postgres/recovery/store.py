@@ -1,4 +1,10 @@
-"""`RecoveryStore` on PostgreSQL."""
+"""Exports the cluster manifest from PostgreSQL, and runs the steps of a recovery.
+
+Each export has a *sequence* number. `stored_sequence` is the highest one in the bucket; if it is
+above the database's, the database has lost commits and is marked as *outdated*. A recovery begins
+with `restore`, and completes once every awaited broker has reported its logs and the rebuilt
+journal is stored.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -100,7 +106,14 @@ class SqlRecoveryStore:
         has_grace: bool = True,
         are_markers_mirrored: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
-        """While `are_markers_mirrored` returns True, a manifest does not wait for the journal's mirror."""
+        """Creates the store.
+
+        Args:
+            max_partitions: The limit per topic, against which the brokers' logs are checked.
+            has_grace: Whether a grace period protects the deletions that were marked recently.
+            are_markers_mirrored: While it returns True, a manifest does not wait for the journal's
+                mirror.
+        """
         self._are_markers_mirrored = are_markers_mirrored
         self._database = database
         self._signal = signal
@@ -130,8 +143,16 @@ class SqlRecoveryStore:
         skip_unchanged: bool = False,
         is_awaited: bool = False,
     ) -> ports.Export:
-        """Commits the sequence number before it reads the snapshot, so a manifest is newer than any
-        backup with a lower number.
+        """Returns a new sequence number with the encoded manifest, which is empty if none should be stored.
+
+        The number is committed before the snapshot is read, so a manifest is newer than any
+        database backup with a lower number.
+
+        Args:
+            skip_unchanged: Return no data and no new number if the stored manifest is still
+                current.
+            is_awaited: Requests wait for this manifest, so export it even if the cluster has no
+                topic.
         """
         async with self._exporting:
             if skip_unchanged and (same := await self._unchanged(cluster_id, stored_sequence)):
@@ -144,8 +165,10 @@ class SqlRecoveryStore:
             await self.export(status.cluster_id, stored)
 
     async def _unchanged(self, cluster_id: str, stored_sequence: int) -> ports.Export | None:
-        """Returns an export without data if the stored manifest is the last export, and a new one
-        would have the same content.
+        """Returns an export without data if the stored manifest is still current, and otherwise None.
+
+        The stored manifest is current if it is the last export, and a new one would have the same
+        content.
         """
 
         async def work(connection: AsyncConnection) -> ports.Export | None:
@@ -159,7 +182,7 @@ class SqlRecoveryStore:
             encoded = self._cache.encoded()
             if last.manifest_digest != f"{stored_sequence}:{encoded.digest}":
                 return None
-            # A decision that lacks its markers belongs in the manifest.
+            # The decision of a transaction that lacks its markers belongs in a new manifest.
             if any(await prepared_transactions(connection)):
                 return None
             return ports.Export(
@@ -174,6 +197,18 @@ class SqlRecoveryStore:
     async def _export(
         self, cluster_id: str, stored_sequence: int, *, is_awaited: bool
     ) -> ports.Export:
+        """Commits the next sequence number, and then encodes the manifest from a snapshot.
+
+        The result has no data if another export has overtaken this one, if no broker node has
+        registered, if the manifest is too large, or if the cluster has no topic and no manifest is
+        stored or awaited. Otherwise it also names the round of each shard that must be mirrored
+        before the manifest is stored.
+
+        Raises:
+            ConcurrentUpdateError: The database has another cluster id.
+            PreconditionError: The database is outdated.
+        """
+
         async def advance(connection: AsyncConnection) -> RecoveryState:
             changes = await change_log.begin(connection)
             if changes.cluster_id != cluster_id:
@@ -202,10 +237,10 @@ class SqlRecoveryStore:
         sequence, prepared = state.manifest_sequence, await self._database.snapshot(snapshot)
         if prepared is None or not (self._cache.has_topics or stored_sequence or is_awaited):
             return ports.Export(sequence)
-        late = await await_markers(self._database, prepared.others)
+        late_decisions = await await_markers(self._database, prepared.others)
         is_mirrored = self._are_markers_mirrored and await self._are_markers_mirrored()
-        heads = {} if is_mirrored else await marker_rounds(self._database)
-        encoded = self._cache.encoded([*prepared.decisions, *late])
+        rounds_to_mirror = {} if is_mirrored else await marker_rounds(self._database)
+        encoded = self._cache.encoded([*prepared.decisions, *late_decisions])
         if encoded.used_percent >= 100:
             return ports.Export(sequence, used_percent=encoded.used_percent)
         await self._database.execute(
@@ -214,17 +249,18 @@ class SqlRecoveryStore:
             .values(manifest_digest=f"{sequence}:{encoded.digest}")
         )
         data, settled_version = b"".join(encoded.members), self._cache.settled_version
-        first_head = heads.pop(FIRST_SHARD, 0)
+        first_shard_round = rounds_to_mirror.pop(FIRST_SHARD, 0)
         return ports.Export(
             sequence,
             data,
-            first_head,
+            first_shard_round,
             settled_version,
             encoded.used_percent,
-            other_journal_sequences=heads,
+            other_journal_sequences=rounds_to_mirror,
         )
 
     async def restore(self, data: bytes, options: ports.RestoreOptions) -> ports.RestoreResult:
+        """Begins a recovery from the manifest in `data`, or from the database alone if none is stored."""
         stored = await asyncio.to_thread(manifest.decode, data) if options.sequence else None
 
         async def work(connection: AsyncConnection) -> ports.RestoreResult:
@@ -242,7 +278,7 @@ class SqlRecoveryStore:
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             if await store_part(connection, part):
-                await self._arrived(changes, await load_state(connection), AWAITED_JOURNAL)
+                await self._stop_awaiting(changes, await load_state(connection), AWAITED_JOURNAL)
 
         await self._database.write(work)
         self._signal.changed(CLUSTER)
@@ -255,6 +291,16 @@ class SqlRecoveryStore:
         await self._database.execute(delete(read_wal_files))
 
     async def report(self, report: ports.LogReport) -> ports.ReportResult:
+        """Handles a starting broker's report of its logs, and returns whether the broker may start.
+
+        During a recovery the report is recorded, and the last awaited one completes the recovery.
+        At other times, a log that is newer than the database marks the database as outdated.
+
+        Raises:
+            InvalidConfigurationError: The logs are another cluster's or are invalid, or the
+                database is outdated.
+        """
+
         async def work(connection: AsyncConnection) -> ports.ReportResult | str:
             changes = await change_log.begin(connection)
             state = await load_state(connection)
@@ -267,11 +313,11 @@ class SqlRecoveryStore:
                 if problem := await _newer_log(connection, report):
                     await mark_outdated(changes, state)
                     return problem
-            first_start = select(
+            is_first_start_after_restore = select(
                 exists().where(tables.recovery_report.c.broker_id == report.broker_id)
                 & ~exists().where(tables.broker.c.broker_id == report.broker_id)
             )
-            recovered = bool(await connection.scalar(first_start))
+            recovered = bool(await connection.scalar(is_first_start_after_restore))
             return ports.ReportResult(
                 awaited_brokers=state.awaited_brokers,
                 recovered=recovered,
@@ -280,7 +326,7 @@ class SqlRecoveryStore:
                 else (),
             )
 
-        # Raised outside the transaction, which must commit the mark.
+        # `work` returns a problem as text instead of raising it, so that the outdated mark commits.
         result = await self._database.write(work)
         if isinstance(result, str):
             raise InvalidConfigurationError(result)
@@ -289,6 +335,10 @@ class SqlRecoveryStore:
     async def _record(
         self, changes: ClusterTransaction, state: RecoveryState, report: ports.LogReport
     ) -> None:
+        """Stores a broker's logs during a recovery, and stops waiting for that broker.
+
+        If the cluster id is still unknown, the id on the broker's disk becomes the cluster's.
+        """
         connection = changes.connection
         if state.cluster_id_unknown and report.cluster_id:
             changes.cluster_id, state.cluster_id_unknown = report.cluster_id, False
@@ -311,11 +361,12 @@ class SqlRecoveryStore:
             .values(broker_id=report.broker_id, **values)
             .on_conflict_do_update(index_elements=["broker_id"], set_=values)
         )
-        await self._arrived(changes, state, report.broker_id)
+        await self._stop_awaiting(changes, state, report.broker_id)
 
-    async def _arrived(
+    async def _stop_awaiting(
         self, changes: ClusterTransaction, state: RecoveryState, awaited: int
     ) -> None:
+        """Removes a broker, or the journal, from those awaited, and completes the recovery if none is left."""
         state.awaited_brokers = [
             broker_id for broker_id in state.awaited_brokers if broker_id != awaited
         ]
@@ -334,9 +385,10 @@ def _check_cluster_id(changes: ClusterTransaction, report: ports.LogReport) -> N
 
 
 async def _newer_log(connection: AsyncConnection, report: ports.LogReport) -> str:
-    """Describes a log that is newer than the database, if any.
+    """Describes a reported log whose leader epoch is above the database's, or returns an empty string.
 
-    On disks without a database position, nothing else reveals a rollback.
+    Such a log shows that the database has lost commits. On disks without a database position,
+    nothing else reveals that.
     """
     columns = tables.topic_partition.c
     # A partition without an ISR takes its next epoch from its replicas' logs.
@@ -348,10 +400,10 @@ async def _newer_log(connection: AsyncConnection, report: ports.LogReport) -> st
         for row in await connection.execute(query)
     }
     for log in report.logs:
-        known = epochs.get((log.topic_id, log.partition), log.leader_epoch)
-        if log.leader_epoch > known:
+        database_epoch = epochs.get((log.topic_id, log.partition), log.leader_epoch)
+        if log.leader_epoch > database_epoch:
             return (
                 f"the database is out of date: {log.topic}-{log.partition} has leader epoch"
-                f" {log.leader_epoch} on disk and {known} in the database; {REBUILD_REMEDY}"
+                f" {log.leader_epoch} on disk and {database_epoch} in the database; {REBUILD_REMEDY}"
             )
     return ""
