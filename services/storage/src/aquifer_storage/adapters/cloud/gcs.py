@@ -63,6 +63,7 @@ class GcsClient(CloudClient):
         self._endpoint = (options.endpoint or _ENDPOINT).rstrip("/")
         self._timeout = (options.connect_timeout_s, options.read_timeout_s)
         self._token_session = token_session(retries=_TOKEN_RETRIES)
+        # The library's options for a single attempt, which every call passes.
         self._once = {"timeout": self._timeout, "retry": None}
         try:
             credentials = _credentials(options)
@@ -88,8 +89,14 @@ class GcsClient(CloudClient):
     def write(
         self, key: str, data: Buffer, *, instead_of: str | None = None, summed: bytes | None = None
     ) -> None:
+        """Writes an object with Aquifer's stamp in its metadata, and a checksum that Google verifies.
+
+        `instead_of` is the generation to replace, `ABSENT` to create the object only, or None to
+        replace any. `summed` sends the checksum of other bytes, for a test of that verification.
+        """
         blob, checksum = self._new_blob(key), _crc32c(data if summed is None else summed)
-        # The store verifies a declared checksum. The library's own check would delete the object afterwards.
+        # The store verifies a declared checksum. The library's own check is turned off, because it
+        # would delete the object after a mismatch.
         blob.crc32c = checksum
         blob.upload_from_file(
             io.BytesIO(bytes(data)),
@@ -98,11 +105,14 @@ class GcsClient(CloudClient):
             checksum=None,
             **self._once,
         )
-        if summed is None:
+        if summed is None:  # The upload has set `blob.crc32c` to the store's value.
             _confirm(key, blob.crc32c, checksum)
 
     def put_part(self, key: str, part_key: str, data: Buffer) -> None:
-        """Sends the part in one request. The library would copy it, and open a session for it first."""
+        """Writes a part as the object `part_key`, in one request.
+
+        It bypasses the library, which would copy the data, and open an upload session first.
+        """
         checksum = _crc32c(data)
         response = self._session.post(
             f"{self._endpoint}/upload/storage/v1{self._bucket.path}/o",
@@ -117,7 +127,12 @@ class GcsClient(CloudClient):
         _confirm(part_key, response.json().get("crc32c"), checksum)
 
     def join(self, key: str, part_keys: Sequence[str]) -> None:
-        # Google obeys the condition below, but fake-gcs-server does not.
+        """Composes the parts into the object `key`, and raises if that exists.
+
+        Google composes at most `_COMPOSED_AT_ONCE` objects, so more parts are first composed in
+        groups, into temporary objects.
+        """
+        # Google obeys the condition of the final compose request, but fake-gcs-server does not.
         if self._bucket.blob(key).exists(**self._once):
             raise PreconditionFailedByStoreError(f"{key} exists")
         while len(part_keys) > _COMPOSED_AT_ONCE:
@@ -136,6 +151,7 @@ class GcsClient(CloudClient):
         self._bucket.delete_blob(key, **self._once)
 
     def remove_many(self, keys: Sequence[str]) -> list[str]:
+        """Deletes objects with one batch request, and returns the keys that are deleted or were missing."""
         response = self._session.post(
             f"{self._endpoint}/batch/storage/v1",
             data=deletions(f"/storage/v1{self._bucket.blob(key).path}" for key in keys),
@@ -145,8 +161,8 @@ class GcsClient(CloudClient):
         )
         if response.status_code != 200:
             raise errors.AnswerError(response.status_code, "", response.text)
-        numbers = gone(response.headers.get("Content-Type", ""), response.content)
-        return [key for number, key in enumerate(keys) if number in numbers]
+        gone_indexes = gone(response.headers.get("Content-Type", ""), response.content)
+        return [key for index, key in enumerate(keys) if index in gone_indexes]
 
     def list_page(self, prefix: str, token: str | None, size: int) -> ObjectsPage:
         listing = self._library.list_blobs(
@@ -174,15 +190,19 @@ class GcsClient(CloudClient):
         return gcs_lifecycle_rules(self._bucket, self._once)
 
     def translated(self, error: Exception, operation: str, key: str) -> AquiferError:
-        """A 404 that does not name the object counts as "not found" only if the bucket can be listed."""
+        """Converts a request's error, and may send a listing to interpret a 404.
+
+        A 404 that does not name the object may mean a missing bucket. If the bucket can be listed,
+        the 404 means a missing object or, for a write, a lost upload session.
+        """
         what = f"{operation} of {key or 'the bucket'}"
         converted = _translated(error, what)
         if not isinstance(converted, errors.MissingBucketError) or operation == "list_objects":
             return converted
         try:
             self.list_page(self._probe_key, None, 1)
-        except Exception as other:
-            return _translated(other, what)
+        except Exception as listing_error:
+            return _translated(listing_error, what)
         if operation in ("put_object", "upload_part"):
             return errors.unavailable(f"{what}: the store has lost the session of the upload")
         return RemoteResourceNotFoundError(f"{what}: the object does not exist")
@@ -217,6 +237,7 @@ class GcsClient(CloudClient):
 
 
 def _translated(error: Exception, what: str) -> AquiferError:
+    """Converts an error of Google's library, or of the network; `what` names the request."""
     if isinstance(error, GoogleAPICallError) and error.response is not None:
         return errors.translated(
             errors.AnswerError(error.response.status_code, "", error.response.text), what

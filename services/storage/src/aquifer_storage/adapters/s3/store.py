@@ -41,8 +41,14 @@ _DIRECT_BYTES: Final = 256 << 10
 
 
 class S3ObjectStore(HttpObjectStore[S3Client]):
-    """Objects in one bucket; implements `domain.ports.ObjectStore`, `BulkStore`, `PromptStore`,
-    `PagedStore` and `TestedStore`.
+    """Objects in one S3 bucket.
+
+    It implements `domain.ports.ObjectStore`, `BulkStore`, `PromptStore`, `PagedStore` and
+    `TestedStore`.
+
+    The *usual way* to make a request is in a worker thread, with retries. A *direct* request runs
+    on the event loop and needs less CPU time, but handles only plain responses. `MAY_ARRIVE_LATE`
+    says that the caller accepts a write that takes effect after it was cancelled.
     """
 
     backend: Final = "s3"
@@ -59,7 +65,7 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
             clock=clock,
         )
         self._options = options
-        self._knows_conditions = True
+        self._has_conditional_writes = True
         self._direct = DirectRequests(options)
         self._writes = TaskOwner()
 
@@ -67,22 +73,33 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         return await self._put(key, data, None)
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
-        """Write an object unless it exists. A small one is first tried with a direct request."""
-        sending = self._try_directly if MAY_ARRIVE_LATE.get() else self._try_to_the_end
+        """Writes an object unless it exists.
+
+        A small object is first tried with a direct request. After an unusual response, the write is
+        repeated in the usual way.
+        """
+        try_direct_write = (
+            self._try_directly if MAY_ARRIVE_LATE.get() else self._try_directly_to_the_end
+        )
         try:
             if (
                 len(data) <= _DIRECT_BYTES
-                and (written := await sending(key, bytes(data))) is not None
+                and (written := await try_direct_write(key, bytes(data))) is not None
             ):
                 return written
         except UnusualResponseError as error:
             logger.debug("direct_write_repeated", key=key, error=str(error))
             written = await self._create(key, data, sha256)
+            # If the object exists with exactly this data, the direct request has taken effect.
             return Written.YES if not written and await self._holds(key, data) else written
         return await self._create(key, data, sha256)
 
-    async def _try_to_the_end(self, key: str, data: bytes) -> Written | None:
-        """As with a thread, a cancelled caller must not clean up before the write has ended."""
+    async def _try_directly_to_the_end(self, key: str, data: bytes) -> Written | None:
+        """Tries a direct write, and lets it finish even if the caller is cancelled.
+
+        As with a write in a thread, a cancelled caller must not clean up before the write has
+        ended. Returns None if nothing was sent.
+        """
         direct = self._writes.start(self._try_directly(key, data))
         try:
             return await shielded(direct)
@@ -91,8 +108,12 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
             raise
 
     async def _create(self, key: str, data: Buffer, sha256: str | None = None) -> Written:
-        """Without conditional writes, check first."""
-        if self._knows_conditions:
+        """Writes an object unless it exists, in the usual way.
+
+        It uses a conditional write. In a store without those, it checks first that the object is
+        missing, and once such a write has succeeded it stops trying the condition.
+        """
+        if self._has_conditional_writes:
             try:
                 return await self._put_object(
                     key, data, lambda client: client.create(key, data, sha256)
@@ -104,7 +125,7 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         if await self.size_bytes(key) is not None:
             return Written.NOT
         written = await self.put(key, data)
-        self._knows_conditions = False
+        self._has_conditional_writes = False
         return written
 
     async def close(self) -> None:
@@ -112,15 +133,22 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         self._direct.close()
 
     async def _try_directly(self, key: str, data: bytes) -> Written | None:
-        """Returns None if nothing was sent.
+        """Tries to create an object with a direct request; returns None if none could be sent.
+
+        A direct write needs conditional writes, and a store that is known to confirm checksums.
 
         Raises:
-            UnusualResponseError: The store has not confirmed the write, so it must be repeated in the usual way.
+            UnusualResponseError: The store has not confirmed the write, so it must be repeated in
+                the usual way.
         """
-        creation = self._client.direct_creation(data) if data and self._knows_conditions else None
-        if creation is None or not (credentials := self._direct_credentials("put_object", key)):
+        direct_headers = (
+            self._client.direct_creation(data) if data and self._has_conditional_writes else None
+        )
+        if direct_headers is None or not (
+            credentials := self._direct_credentials("put_object", key)
+        ):
             return None
-        headers, confirming = creation
+        headers, expected_headers = direct_headers
         try:
             async with self._connections:
                 with self.totals.record("put_object", key, body_bytes=len(data)) as record:
@@ -129,7 +157,7 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
                     record.sent(len(data))
         except PreconditionFailedByStoreError:
             return Written.NOT
-        if any(response.header(name) != value for name, value in confirming.items()):
+        if any(response.header(name) != value for name, value in expected_headers.items()):
             self._direct.pause()
             raise UnusualResponseError("the response does not confirm the write")
         return Written.CONFIRMED
@@ -142,7 +170,11 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         return self._client.credentials()
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
-        """Replace an object if it is unchanged, with a conditional write where supported."""
+        """Replaces an object if its content is still `found`; otherwise returns `Written.NOT`.
+
+        The write is conditional on the ETag that was read with that content. A store without
+        conditional writes gets a plain write after the comparison.
+        """
         try:
             current, etag = await self._get_with_etag(key)
             if current != found:
@@ -152,8 +184,9 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
             except PreconditionFailedByStoreError:
                 if etag is None or await self._get_with_etag(key) != (found, etag):
                     return Written.NOT
-            # Ceph RGW and DigitalOcean Spaces match only an ETag without its quotes. That is never
-            # the first attempt, because another store may ignore a malformed condition.
+            # The condition failed although the object is unchanged. Ceph RGW and DigitalOcean Spaces
+            # match only an ETag without its quotes. That form is never tried first, because another
+            # store may ignore a malformed condition.
             return await self._put(key, data, etag.strip('"'))
         except PreconditionFailedByStoreError, RemoteResourceNotFoundError:
             return Written.NOT
@@ -190,9 +223,11 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         return await self._head(key, lambda client: client.is_stamped(key))
 
     async def _head[T](self, key: str, call: Callable[[S3Client], T]) -> T | None:
-        """Make a HEAD request; None if the object does not exist.
+        """Makes a HEAD request through `call`, and returns its result; None if the object is missing.
 
-        A 404 to HEAD has no body and may come from a proxy. Deletions depend on the result, so a GET confirms it.
+        A 404 to HEAD has no body, and may come from a proxy. Deletions depend on the result, so a
+        GET must confirm the 404. If the GET finds the object, both are tried once more before this
+        raises.
         """
         for _ in range(2):
             try:
@@ -212,8 +247,12 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         return self.list_in_pages(prefix, PAGE_OBJECTS)
 
     async def list_in_pages(self, prefix: str, page_objects: int) -> AsyncIterator[ObjectInfo]:
-        last, is_more = "", True
-        while is_more:
+        """Yields the objects under a prefix, requesting each page after the last key of the one before.
+
+        It raises if the store ignores that start key, because the listing would never end.
+        """
+        last, may_have_more = "", True
+        while may_have_more:
             page = await self._page(prefix, last, page_objects)
             if page and join_key(str(page[-1].object_name)) == last:
                 raise UnsupportedByStoreError(
@@ -224,7 +263,7 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
                 yield ObjectInfo(
                     key=last, size_bytes=listed.size or 0, modified_ms=modified_ms(listed)
                 )
-            is_more = len(page) == page_objects
+            may_have_more = len(page) == page_objects
 
     async def check(self) -> None:
         """Check that the bucket is reachable, creating it if configured to."""
