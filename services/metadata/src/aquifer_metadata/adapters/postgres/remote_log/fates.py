@@ -1,8 +1,13 @@
-"""Records the fate of deleted records in `kept_start`, whenever the database learns that a log
-start moves.
+"""Records the fate of deleted records in `kept_start`, whenever the database learns that a log start moves.
 
-A start is *confirmed* once a leader, the journal or Apache Kafka has reported it. One that a broker
-has only declared may never come about, so the stored kept start does not pass the confirmed one.
+The *fate* of deleted records is how long they stay in the trash. A `KeptStart` describes it: the
+offset below which records are erased, and *steps*, the later rises of the log start, each with the
+end of its grace period. A *final* deletion has no grace period; deletions from a log that is not
+tiered are final.
+
+A broker *declares* a log start before it deletes records. A start is *confirmed* once a leader, the
+journal or Apache Kafka has reported it. A start that is only declared may never come about, so the
+stored kept start does not pass the confirmed one.
 """
 
 import json
@@ -131,7 +136,8 @@ def key_of(partition: TopicIdPartition) -> Key:
 class Fates:
     """Reads and changes `kept_start`.
 
-    A grace period begins by the later of this clock and the database's, and ends by the earlier.
+    This process's clock may differ from the database's. A grace period begins by the later of the
+    two, and ends by the earlier.
     """
 
     def __init__(self, database: Database, policy: TrashPolicy, clock: Clock) -> None:
@@ -142,42 +148,54 @@ class Fates:
     async def log_start_moved(
         self, connection: AsyncConnection, partition: TopicIdPartition, before: int | None
     ) -> None:
-        """As `log_starts_moved`, for one partition."""
+        """Records that one partition's confirmed log start has moved from `before`."""
         await self.log_starts_moved(connection, {key_of(partition): before})
 
     async def log_starts_moved(
         self, connection: AsyncConnection, before: Mapping[Key, int | None]
     ) -> None:
-        """Records changes of confirmed log starts, given their previous values.
+        """Records that confirmed log starts have risen or fallen. `before` has their previous values.
 
-        Call it in the transaction that has made them.
+        Call it in the transaction that has moved them.
         """
 
         def moved(key: Key, row: FateRow) -> KeptStart:
             kept = kept_start_of(row.start_offset, row.steps).at(self.earlier_ms(row))
-            if (before[key] or 0) > row.reported_offset:
+            has_fallen = (before[key] or 0) > row.reported_offset
+            if has_fallen:
                 return kept.after_fall(row.reported_offset)
             return self._after_rise(kept, row, before[key], row.confirmed_offset)
 
         await self._change(connection, before, moved)
 
     async def declare(self, starts: Sequence[DeclaredStart]) -> None:
-        """Records the deletions that brokers and managers are about to make.
+        """Records the deletions that brokers and managers are about to make, as new log starts.
 
-        Those of a topic that has never been tiered are only in its bounds, until `tiering_begins`.
+        In a tiered partition the records get a grace period. In one that was tiered earlier, the
+        deletion is final. For a topic that has never been tiered nothing is recorded here: its
+        known bounds have the deletion, and `tiering_begins` takes it from there.
         """
-        late = await self._declare_late(_highest(each for each in starts if each.is_untiered))
-        offsets = _highest(e for e in starts if not (e.is_untiered and _key_of_start(e) in late))
-        switched_off = _by_key(
+        already_recorded = await self._declare_late(
+            _highest(start for start in starts if start.is_untiered)
+        )
+        offsets = _highest(
+            declared_start
+            for declared_start in starts
+            if not (
+                declared_start.is_untiered and _key_of_start(declared_start) in already_recorded
+            )
+        )
+        earlier_tierings = _by_key(
             await self._database.fetch(untiered.OF_DECLARATIONS, _given(offsets))
         )
 
         def declared(key: Key, row: FateRow) -> KeptStart:
             kept = self.current(row)
-            if key in switched_off and _is_off(row):
-                return self._after_untiered_rise(kept, row, switched_off[key], offsets[key])
+            if key in earlier_tierings and _is_off(row):
+                return self._after_untiered_rise(kept, row, earlier_tierings[key], offsets[key])
             if not row.is_tiered or offsets[key] <= row.confirmed_offset:
                 return kept
+            # An earlier declaration that was not confirmed in time may have failed, so it is dropped.
             if not is_being_confirmed(row):
                 kept = kept.after_fall(row.confirmed_offset)
             return self._after_rise(kept, row, row.earliest_log_offset, offsets[key])
@@ -185,44 +203,51 @@ class Fates:
         await self.change(offsets, declared)
 
     async def _declare_late(self, offsets: Mapping[Key, int]) -> Collection[Key]:
-        """Makes the deletions of untiered logs final where tiering has begun since, and returns those partitions.
+        """Records the declarations that were made for an untiered log, but arrive after its tiering has begun.
 
-        A leader's report may have arrived first, and given the records a grace period.
+        Such a deletion is final, even if a leader's report has arrived first and given the records
+        a grace period. Returns the partitions among `offsets` that were in this case.
         """
         if not offsets:
             return ()
         rows = await self._database.fetch(untiered.OF_LATE_DECLARATIONS, _given(offsets))
-        logs = _by_key(row.earlier for row in rows)
+        earlier_tierings = _by_key(row.earlier for row in rows)
 
         def final(key: Key, row: FateRow) -> KeptStart:
             kept = self.current(row)
-            before = kept.before_rise_to(offsets[key])
+            without_this_rise = kept.before_rise_to(offsets[key])
             return kept.completed_by(
-                self._after_untiered_rise(before, row, logs[key], offsets[key])
+                self._after_untiered_rise(
+                    without_this_rise, row, earlier_tierings[key], offsets[key]
+                )
             )
 
-        if logs:
-            await self.change(logs, final)
-        return logs
+        if earlier_tierings:
+            await self.change(earlier_tierings, final)
+        return earlier_tierings
 
     async def found_on_disks(self, connection: AsyncConnection, starts: Mapping[Key, int]) -> None:
-        """Records the deletions of untiered topics whose declarations a rebuild has lost, given the
-        log starts that brokers report.
+        """Records the deletions of untiered topics whose declarations a rebuild has lost.
+
+        `starts` has the log starts that the brokers have found on their disks. The deletions are
+        final.
         """
         values = _given(starts) | {"offsets": list(starts.values())}
-        logs = _by_key(await untiered.OF_DISKS.rows(connection, values))
+        earlier_tierings = _by_key(await untiered.OF_DISKS.rows(connection, values))
 
         def found(key: Key, row: FateRow) -> KeptStart:
             kept = kept_start_of(row.start_offset, row.steps)
             if not _is_off(row):
                 return kept
-            return self._after_untiered_rise(kept, row, logs[key], starts[key])
+            return self._after_untiered_rise(kept, row, earlier_tierings[key], starts[key])
 
-        await self._change(connection, logs, found)
+        await self._change(connection, earlier_tierings, found)
 
     async def tiering_begins(self, connection: AsyncConnection, topic_id: uuid.UUID) -> None:
-        """Records that the deletions while a topic was not tiered were final, because its first
-        segments can have those records.
+        """Records as final the deletions that a topic made before its tiering begins.
+
+        They need a record because the topic's first remote segments can still hold the deleted
+        records.
         """
         await self._record_final(connection, untiered.OF_BOUNDS, {"topic_id": topic_id})
 
@@ -233,9 +258,9 @@ class Fates:
         name: str,
         configs: Mapping[str, str],
     ) -> None:
-        """Records the grace period of the segments that now go to the trash.
+        """Records the grace period of a topic's segments, which go to the trash because its tiering ends.
 
-        Forgets the declared starts that have not come about.
+        Also forgets the declared log starts that were not confirmed in time.
         """
         grace_ms = self._policy.rules().grace_ms_of(name, configs)
         await connection.execute(_SAVE_GRACE, {"topic_id": topic_id, "grace_ms": grace_ms})
@@ -248,15 +273,17 @@ class Fates:
         await self._change(connection, [(row.topic_id, row.partition) for row in rows], confirmed)
 
     async def kafka_tiering_begins(self, connection: AsyncConnection, keys: Sequence[Key]) -> None:
-        """The same for partitions that a broker of Apache Kafka has begun to report.
+        """Records as final the earlier deletions of partitions that Apache Kafka has begun to report as tiered.
 
         Call it before `log_starts_moved`.
         """
         await self._record_final(connection, untiered.OF_KAFKA_REPORT, _given(keys))
 
     async def copy_begins_below(self, segment: RemoteLogSegmentMetadata, log_start: int) -> None:
-        """The same if Apache Kafka's first copy has overtaken that report, given the log start that
-        the copy has seen.
+        """Records as final the deletions below `log_start`, when Apache Kafka makes a partition's first copy.
+
+        It covers a copy that arrives before the broker has reported the partition as tiered.
+        `log_start` is the log start that the copy has seen.
         """
         values = _given([key_of(segment.topic_id_partition)])
         values |= {"offset": log_start, "broker_id": segment.broker_id}
@@ -270,6 +297,7 @@ class Fates:
         query: Query[untiered.TieringBeginning],
         values: Mapping[str, object],
     ) -> None:
+        """Records a final deletion up to the offset at which tiering begins, for each log that `query` selects."""
         logs = {log.earlier.key: log for log in await query.rows(connection, values)}
 
         def final(key: Key, row: FateRow) -> KeptStart:
@@ -290,7 +318,7 @@ class Fates:
     async def change(
         self, keys: Collection[Key], changed: Callable[[Key, FateRow], KeptStart]
     ) -> Sequence[FateRow]:
-        """Stores new fates of the partitions that are known, and returns their previous rows."""
+        """Stores the kept start that `changed` computes for each known partition, and returns the previous rows."""
         return await self._database.write(
             lambda connection: self._change(connection, keys, changed)
         )
@@ -320,6 +348,11 @@ class Fates:
         *,
         grace_ms: int | None = None,
     ) -> KeptStart:
+        """Returns `kept` with a step for a rise of the log start from `before` to `after`.
+
+        The rise is dated `at_ms`, by default now. Its grace period is `grace_ms`, by default the
+        topic's.
+        """
         grace_ms = self.grace_ms(row) if grace_ms is None else grace_ms
         # A final deletion must not wait for the clock that is behind.
         now_ms = max(self._clock.now_ms(), row.now_ms) if grace_ms else self.earlier_ms(row)
@@ -328,10 +361,10 @@ class Fates:
     def _after_untiered_rise(
         self, kept: KeptStart, row: FateRow, earlier: untiered.EarlierTiering, after: int
     ) -> KeptStart:
-        """Records a final deletion.
+        """Returns `kept` with a final deletion up to the offset `after`, made while the log was not tiered.
 
-        The records that are also in segments of an `earlier` time of tiering keep those segments'
-        time in the trash.
+        Records that are also in the segments of an `earlier` period of tiering stay in the trash
+        for as long as those segments, unless an erasure or a restore has taken the segments out.
         """
         if not earlier.is_taken:
             kept = self._after_rise(
@@ -342,7 +375,8 @@ class Fates:
                 earlier.gone_ms,
                 grace_ms=earlier.grace_ms,
             )
-        # Without a time, it counts only as far as the leader confirms it.
+        # The step has neither a time nor a grace period, so it counts only as far as the leader
+        # confirms it.
         return kept.after_rise(None, after, 0, 0)
 
     async def _change(
@@ -351,25 +385,33 @@ class Fates:
         keys: Collection[Key],
         changed: Callable[[Key, FateRow], KeptStart],
     ) -> Sequence[FateRow]:
-        given = _given(keys)
+        """Locks the partitions, stores the kept start that `changed` computes for each, and returns the old rows.
+
+        Partitions that the database does not know are skipped. A stored kept start never passes the
+        confirmed log start: any part above it is stored as a step that is due.
+        """
+        key_arrays = _given(keys)
         for lock in _LOCKS:
-            await connection.execute(lock, given)
-        rows, saved = [row for row in await _READ.rows(connection, given) if row.topic], []
+            await connection.execute(lock, key_arrays)
+        rows, changed_rows = (
+            [row for row in await _READ.rows(connection, key_arrays) if row.topic],
+            [],
+        )
         for row in rows:
             stored = kept_start_of(row.start_offset, row.steps)
-            since_ms = stored.steps[-1].last_ms if stored.steps else 0
+            last_rise_ms = stored.steps[-1].last_ms if stored.steps else 0
             kept = changed((row.topic_id, row.partition), row).within(
-                row.confirmed_offset, since_ms
+                row.confirmed_offset, last_rise_ms
             )
             if kept != stored:
-                names = {
+                identity = {
                     "topic_id": str(row.topic_id),
                     "partition": row.partition,
                     "topic": row.topic,
                 }
-                saved.append(names | {"start_offset": kept.offset, "steps": kept.steps})
-        if saved:
-            await connection.execute(_SAVE, {"rows": json.dumps(saved)})
+                changed_rows.append(identity | {"start_offset": kept.offset, "steps": kept.steps})
+        if changed_rows:
+            await connection.execute(_SAVE, {"rows": json.dumps(changed_rows)})
         return rows
 
 
@@ -385,6 +427,7 @@ def _key_of_start(start: DeclaredStart) -> Key:
 
 
 def _highest(starts: Iterable[DeclaredStart]) -> dict[Key, int]:
+    """Returns the highest declared offset of each partition."""
     return {_key_of_start(each): each.offset for each in sorted(starts)}
 
 
@@ -393,7 +436,7 @@ def _by_key(logs: Iterable[untiered.EarlierTiering]) -> dict[Key, untiered.Earli
 
 
 def _is_off(row: FateRow) -> bool:
-    """Whether a partition is not tiered. The setting shows that tiering has begun before a leader does."""
+    """Returns whether a partition is not tiered. Its topic's config shows tiering before any leader does."""
     return not (row.is_tiered or is_true(row.configs or {}, REMOTE_STORAGE_ENABLE))
 
 

@@ -59,6 +59,7 @@ class RemoteLogHistoryReader:
         self._database = database
 
     async def highest_deleted_offset(self, tip: TopicIdPartition, leader_epoch: int) -> int | None:
+        """Returns the highest end offset of the epoch's finished segments whose deletion the history records."""
         values = rows.partition_key(tip).values | {"leader_epoch": leader_epoch}
         offset: int | None = await self._database.scalar(_HIGHEST_DELETED, values)
         return offset
@@ -66,10 +67,10 @@ class RemoteLogHistoryReader:
     async def segments_at(
         self, tip: TopicIdPartition, timestamp_ms: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """The segments and their states at a past time, by start offset.
+        """Yields a partition's segments as they were at a past time, by start offset.
 
         Raises:
-            OffsetOutOfRangeError: the history does not reach back that far.
+            OffsetOutOfRangeError: The history does not reach back that far.
         """
         values = rows.partition_key(tip).values | {"timestamp_ms": timestamp_ms}
 

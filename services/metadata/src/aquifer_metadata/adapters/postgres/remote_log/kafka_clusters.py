@@ -1,4 +1,9 @@
-"""The reports of Apache Kafka's brokers, and the owners of their topics."""
+"""Stores the reports of Apache Kafka's brokers, and which Kafka cluster owns each topic.
+
+Each broker reports its tiered topics and the partitions that it leads. A stored report has a random
+*revision*, which the broker names in its next report. A cluster *owns* the topics that it was the
+first to claim.
+"""
 
 import json
 import secrets
@@ -264,7 +269,18 @@ class SqlKafkaClusters:
         previous_revision: int = 0,
         has_authorizer: bool | None = None,
     ) -> int:
-        revision = secrets.randbits(62) + 1
+        """Replaces a broker's report, records its partitions' log starts, and returns the new revision.
+
+        Returns 0, and changes nothing, if `previous_revision` is given and is not the stored one.
+
+        Args:
+            led: The partitions that the broker leads. Those of another cluster or a later leader
+                are ignored.
+            final_starts: The last log starts of partitions that the broker has stopped leading.
+            rested_ms: The time from the answer to the previous report until the broker began to
+                measure this one.
+        """
+        revision = secrets.randbits(62) + 1  # Never 0, which stands for no revision.
         values = {
             "cluster_id": cluster_id,
             "broker_id": broker_id,
@@ -275,32 +291,42 @@ class SqlKafkaClusters:
             "previous_revision": previous_revision,
             "has_authorizer": has_authorizer,
         }
-        rows = {(partition.topic_id, partition.partition): partition for partition in led}.values()
-        changes = [
+        unique_led = {
+            (partition.topic_id, partition.partition): partition for partition in led
+        }.values()
+        partition_updates = [
             (statement, json.dumps([(to_uuid(row.topic_id).hex, *row[1:]) for row in given]))
-            for statement, given in ((_KEEP_LED, rows), (_RAISE_STARTS, final_starts))
+            for statement, given in ((_KEEP_LED, unique_led), (_RAISE_STARTS, final_starts))
             if given
         ]
 
         async def work(connection: AsyncConnection) -> int:
-            named = set(await connection.scalars(_NAMED_BEFORE, values) if changes else ())
+            reported_topic_ids = set(
+                await connection.scalars(_NAMED_BEFORE, values) if partition_updates else ()
+            )
             if not previous_revision:
                 await connection.execute(_REPORT, values)
             elif not (await connection.execute(_REPORT_CHANGED, values)).rowcount:
                 return 0
-            for statement, given in changes:
+            for statement, given in partition_updates:
                 changed = await connection.execute(
                     statement, {"cluster_id": cluster_id, "rows": given}
                 )
-                before = {
+                old_starts = {
                     (row.topic_id, row.partition): row.before
                     for row in changed
                     if row.log_start_offset != (row.before or 0)
                 }
-                if before and self._fates:
-                    if new := [key for key in before if before[key] is None or key[0] not in named]:
-                        await self._fates.kafka_tiering_begins(connection, new)
-                    await self._fates.log_starts_moved(connection, before)
+                if old_starts and self._fates:
+                    # Tiering has just begun if the partition has no earlier log start, or the
+                    # broker's previous report lacked its topic (`key[0]`).
+                    if newly_tiered := [
+                        key
+                        for key in old_starts
+                        if old_starts[key] is None or key[0] not in reported_topic_ids
+                    ]:
+                        await self._fates.kafka_tiering_begins(connection, newly_tiered)
+                    await self._fates.log_starts_moved(connection, old_starts)
             return revision
 
         return await self._database.write(work)
@@ -334,17 +360,24 @@ class SqlKafkaClusters:
         await self._database.execute(_RECORD_EMPTY_INDEXES, values)
 
     async def reports(self) -> AsyncIterator[StoredReport]:
+        """Yields every broker's last report, with the other clusters that own any of its topics."""
         cluster_id, broker_id = "", -1
         while rows := await self._database.fetch(
             _REPORTS, {"cluster_id": cluster_id, "broker_id": broker_id}
         ):
             for row in rows:
                 owners = (row.other_owners or {}).items()
-                named = {str(from_uuid(uuid.UUID(topic_id))): owner for topic_id, owner in owners}
-                yield StoredReport(row.report, row.age_ms, named)
+                owners_by_topic = {
+                    str(from_uuid(uuid.UUID(topic_id))): owner for topic_id, owner in owners
+                }
+                yield StoredReport(row.report, row.age_ms, owners_by_topic)
             cluster_id, broker_id = rows[-1].cluster_id, rows[-1].broker_id
 
     async def topics(self, name: str, *, with_counts: bool) -> AsyncIterator[list[KafkaTopic]]:
+        """Yields pages of the topics that have segments and are not those of broker nodes.
+
+        An empty `name` selects all. Without `with_counts`, the numbers of segments are 0.
+        """
         after = uuid.UUID(int=0)
         while rows := await self._database.fetch(_TOPICS, {"name": name, "after": after}):
             topics = []
@@ -365,6 +398,10 @@ class SqlKafkaClusters:
             after = rows[-1].topic_id
 
     async def forget(self, cluster_id: str, broker_id: int | None) -> tuple[list[int], int]:
+        """Removes one broker's report or, if `broker_id` is None, all of a cluster's reports and claims.
+
+        Returns the ids of the removed brokers, and the number of topics whose claim was released.
+        """
         values = {"cluster_id": cluster_id, "broker_id": broker_id}
 
         async def work(connection: AsyncConnection) -> tuple[list[int], int]:
@@ -376,8 +413,9 @@ class SqlKafkaClusters:
         return await self._database.write(work)
 
     async def _counts(self, topic_id: uuid.UUID) -> _Counts:
-        """Counts a topic's finished, foreign and unchecked segments, in pages so that no statement
-        reads all of a large topic.
+        """Counts a topic's finished segments, and how many are another plugin's or were imported unchecked.
+
+        It reads in pages, so that no statement reads all of a large topic.
         """
         totals, partition, version = _Counts(0, 0, 0), -1, 0
         while True:

@@ -62,18 +62,20 @@ class PostgresRemoteLogMetadataManager(ports.RemoteLogMetadataManager):
         undelete_grace_ms: int = 0,
         on_log_start: OnLogStart | None = None,
     ) -> None:
-        """Does no I/O.
+        """Creates the readers and writers to which the methods delegate. It does no I/O.
 
         Args:
-            signal: wakes watches, here and in other processes.
-            trace_id: returns the current trace id, for the history; empty for none.
-            page_size: segments read at once.
-            watch_poll_s: interval at which watches poll for missed notifications.
-            forget_batch: segments purged per transaction.
-            history_ms: retention of the history.
-            diskless_history_ms: the same for deleted segments of diskless topics, if it is less.
-            prune_batch: history entries examined per pruning transaction.
-            undelete_grace_ms: how long a partition stays marked before its deletion is due.
+            signal: Wakes watches, in this process and in others.
+            trace_id: Returns the current trace id, for the history; empty for none.
+            page_size: The number of segments that are read at once.
+            watch_poll_s: The interval at which watches poll for missed notifications.
+            forget_batch: The number of segments that one transaction purges.
+            history_ms: The retention of the history of changes.
+            diskless_history_ms: That retention for the deleted segments of diskless topics, if it
+                is shorter.
+            prune_batch: The number of history entries that one pruning transaction examines.
+            undelete_grace_ms: How long a partition stays marked before its deletion is due.
+            on_log_start: Called in each transaction that moves a recorded log start.
         """
         self._database = database
         self._lookups = RemoteLogLookups(database)
@@ -131,7 +133,11 @@ class PostgresRemoteLogMetadataManager(ports.RemoteLogMetadataManager):
     async def put_remote_partition_delete_metadata(
         self, metadata: RemotePartitionDeleteMetadata
     ) -> None:
-        """With DELETE_PARTITION_FINISHED, returns once the rows are gone. A repeated call resumes their removal."""
+        """Records the next state of a partition's deletion.
+
+        For DELETE_PARTITION_FINISHED, it returns only once the partition's segments and task pause
+        are removed. A repeated call resumes that removal.
+        """
         if await self._writes.try_move_deletion(metadata):
             return
         await self._writes.move_deletion(metadata)

@@ -1,6 +1,8 @@
 """Rejects requests for segments whose metadata is in the metadata topic.
 
-An empty or stale result from PostgreSQL would let a misconfigured manager delete their objects.
+A cluster can keep its segment metadata in a Kafka topic, the *metadata topic*, instead of
+PostgreSQL. An empty or stale result from PostgreSQL would then let a misconfigured manager delete
+the segments' objects.
 """
 
 import time
@@ -31,7 +33,11 @@ SELECT EXISTS (SELECT FROM {HOSTED} t WHERE topic_id = ANY(:ids))
 
 
 class SqlSegmentOwnership:
-    """Implements `SegmentOwnership`. Without a metadata topic, checks cost one query in a few seconds."""
+    """Checks that PostgreSQL, and not the metadata topic, has a partition's segment metadata.
+
+    The absence of a metadata topic is cached, so without one, checks cost one query every few
+    seconds.
+    """
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -44,12 +50,12 @@ class SqlSegmentOwnership:
         self._no_topic_until_s, self._invalidated_s = 0.0, time.monotonic()
 
     async def refresh(self) -> str | None:
-        """Reads the state of the metadata topic in use, if any."""
+        """Returns the state of the metadata topic, or None if none is in use, and updates the cache."""
         started_s = time.monotonic()
         state: str | None = await self._database.scalar(STATE_IN_USE)
         if state is not None:
             self.invalidate()
-        elif started_s > self._invalidated_s:
+        elif started_s > self._invalidated_s:  # Otherwise the answer may already be outdated.
             self._no_topic_until_s = started_s + metadata_topic.STATE_CACHE_S
         return state
 
@@ -60,6 +66,11 @@ class SqlSegmentOwnership:
             await self.refresh()
 
     async def check(self, partitions: Sequence[TopicIdPartition], *, write: bool) -> None:
+        """Raises `PreconditionError` if the metadata topic holds the segments of one of the partitions.
+
+        While the metadata is being exported to that topic, reads are still allowed. Partitions of
+        Apache Kafka clusters always pass.
+        """
         self._checks += 1
         if time.monotonic() < self._no_topic_until_s:
             return
@@ -67,11 +78,11 @@ class SqlSegmentOwnership:
         if state is None or (state == metadata_topic.TopicState.EXPORTING and not write):
             return
 
-        async def is_ours(connection: AsyncConnection) -> bool:
+        async def is_of_broker_nodes(connection: AsyncConnection) -> bool:
             ids = [partition_key(partition).topic_id for partition in partitions]
             return bool(await connection.scalar(_IS_OURS, {"ids": ids}))
 
-        if await self._database.read(is_ours):
+        if await self._database.read(is_of_broker_nodes):
             raise metadata_topic.wrong_backend(
                 "this needs segment metadata in PostgreSQL, but the cluster uses the metadata "
                 f"topic ({state}); see remote.log.metadata.manager.class.name, or move it with "

@@ -1,4 +1,8 @@
-"""Prunes old, superseded history entries in small batches."""
+"""Prunes old, superseded entries of the segment history in small batches.
+
+The history is the table `remote_log_segment_event`. It has one entry, numbered by `sequence`, for
+each change of a remote segment or partition.
+"""
 
 from typing import Any, Final
 
@@ -19,8 +23,15 @@ _IS_PAST_START: Final = "b.earliest_log_offset <> p.earliest_log_offset"
 
 
 def _pruning(old: str, complete_from_ms: str) -> TextClause:
-    """Builds a statement that examines a batch of entries, deletes those that `old` selects, and
-    notes where the history now begins.
+    """Builds a statement that examines one batch of history entries and deletes the old ones.
+
+    The statement also records, for each affected partition, where its history begins. It returns
+    the batch's last sequence, the number of deleted entries, and `young`: whether no entry of the
+    batch is from before `:before_ms`.
+
+    Args:
+        old: A query over `batch` that selects the sequences to delete.
+        complete_from_ms: SQL for the time from which the remaining history is complete.
     """
     return text(f"""
 WITH batch AS (
@@ -112,13 +123,20 @@ class RemoteLogPruning:
         return total
 
     async def _scan(self, statement: TextClause, kept_ms: int, after: int) -> tuple[int, int]:
-        """Returns the number of deleted entries, and the sequence before the last batch that had an old one."""
+        """Runs a pruning statement on each batch after the sequence `after`, until one has no old entry.
+
+        An entry is old once its age exceeds `kept_ms`. Returns the number of deleted entries, and
+        the sequence after which a later scan can resume: the one before the last batch that had an
+        old entry.
+        """
         before_ms = self._clock.now_ms() - kept_ms
         resume_after, total = after, 0
         while True:
-            last_sequence, removed, young = await self._batch(statement, after, before_ms)
+            last_sequence, removed, has_no_old_entry = await self._batch(
+                statement, after, before_ms
+            )
             total += removed
-            if young or last_sequence is None:
+            if has_no_old_entry or last_sequence is None:
                 break
             resume_after, after = after, last_sequence
         if total:
@@ -128,6 +146,11 @@ class RemoteLogPruning:
     async def _batch(
         self, statement: TextClause, after: int, before_ms: int
     ) -> tuple[int | None, int, bool]:
+        """Prunes one batch in a transaction.
+
+        Returns the batch's last sequence (None if it is empty), the number of deleted entries, and
+        whether none of its entries is from before `before_ms`.
+        """
         values: dict[str, Any] = {
             "after": after,
             "before_ms": before_ms,

@@ -67,7 +67,10 @@ _RECENTLY_LEFT_OVER = text(_LEFT_OVER.format(when="delete_event_timestamp_ms >= 
 
 
 class RemoteLogPurging:
-    """Removes the rows of partitions whose deletion has finished. The events have version 0, so no watch shows them."""
+    """Purges, or *forgets*, the segment rows of partitions whose deletion has finished.
+
+    The history entries that it writes have version 0, so no watch shows them.
+    """
 
     def __init__(self, database: Database, clock: Clock, *, batch_size: int) -> None:
         self._database = database
@@ -80,25 +83,29 @@ class RemoteLogPurging:
         await self._forget(partition_key(tip))
 
     async def forget_left_over(self) -> int:
-        """Resumes interrupted purges, and returns the number of partitions."""
+        """Resumes some interrupted purges, and returns the number of partitions that it purged.
+
+        Most calls look only at recent deletions, and an occasional one looks at all.
+        """
         run = self._sweeps.begin()
         query = _ALL_LEFT_OVER if run.since_ms is None else _RECENTLY_LEFT_OVER
         rows = await self._database.rows(query, run._asdict())
         keys = [PartitionKey(topic_id, partition) for topic_id, partition in rows]
         for key in keys:
             await self._forget(key)
-        if len(keys) < _LEFT_OVER_AT_ONCE:
+        if len(keys) < _LEFT_OVER_AT_ONCE:  # Otherwise the next call must look as far back again.
             self._sweeps.complete(run)
         return len(keys)
 
     async def _forget(self, key: PartitionKey) -> None:
+        """Deletes a partition's segments, one batch per transaction, and then its highest offsets."""
         values: dict[str, Any] = key.values | {
             "batch_size": self._batch_size,
             "now_ms": self._clock.now_ms(),
         }
 
         async def batch(connection: AsyncConnection) -> bool:
-            """Returns whether it was the last."""
+            """Deletes one batch of segments, and returns whether it was the last."""
             if len((await connection.execute(_FORGET_BATCH, values)).all()) == self._batch_size:
                 return False
             await connection.execute(_FORGET_OFFSETS, values)

@@ -1,4 +1,7 @@
-"""Single-statement queries of remote segments."""
+"""Queries of a partition's remote segments. Each query, or each page of one, is a single statement.
+
+`tip` is a `TopicIdPartition`. A partition whose deletion has finished appears to have no segments.
+"""
 
 import uuid
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -190,9 +193,10 @@ class RemoteLogReads:
     async def segments(
         self, tip: TopicIdPartition, leader_epoch: int | None = None, *, from_offset: int = 0
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """Yields the segments of a partition, or of one leader epoch, by start offset. Reads one page at a time.
+        """Yields the segments of a partition, or of one leader epoch, by start offset.
 
-        A listing without a leader epoch can start at an offset; see `SegmentListings`.
+        It reads one page at a time. Without a leader epoch, segments that start before
+        `from_offset` are left out; with one, `from_offset` is ignored.
         """
         pages = (
             self._pages(tip, from_offset)
@@ -209,6 +213,10 @@ class RemoteLogReads:
     async def next_with_txn_index(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
+        """Returns the epoch's first segment from `offset` on that may have a transaction index.
+
+        Returns None if no segment holds the offset, or if a hole in the offsets comes first.
+        """
         rows = await self._rows(_NEXT_WITH_TXN_INDEX, tip, leader_epoch=leader_epoch, offset=offset)
         return segment_from_row(tip, rows[0]) if rows else None
 
@@ -219,6 +227,10 @@ class RemoteLogReads:
         timestamp_ms: int,
         min_end_offset: int,
     ) -> RemoteLogSegmentMetadata | None:
+        """Returns the first finished segment whose maximum timestamp is at least `timestamp_ms`, or None.
+
+        The part of the segment that belongs to the `lineage` must reach `min_end_offset`.
+        """
         entries = lineage_entries(lineage)
         after: dict[str, Any] = {"after_start": -1, "after_end": 0, "after_id": _FIRST_ID}
         while True:
@@ -236,7 +248,8 @@ class RemoteLogReads:
                     return segment
             if len(rows) < _MATCHES_PER_READ:
                 return None
-            # Keyset pagination, because earlier rows may be deleted concurrently.
+            # The next page starts after the last segment's key. A count of rows to skip would not
+            # do, because earlier rows may be deleted concurrently.
             after = {
                 "after_start": segment.start_offset,
                 "after_end": segment.end_offset,
@@ -263,6 +276,7 @@ class RemoteLogReads:
     async def _pages(
         self, tip: TopicIdPartition, from_offset: int
     ) -> AsyncIterator[Sequence[SegmentRow]]:
+        """Yields pages of the segments that start at or after `from_offset`, by start offset and id."""
         after_offset, after_id = from_offset - 1, _LAST_ID
         while True:
             page = await self._rows(
@@ -276,6 +290,7 @@ class RemoteLogReads:
     async def _pages_of(
         self, tip: TopicIdPartition, leader_epoch: int
     ) -> AsyncIterator[Sequence[SegmentRow]]:
+        """Yields pages of the segments that have records of a leader epoch, by start offset."""
         rows = await self._rows(_IDS_OF_EPOCH, tip, leader_epoch=leader_epoch)
         ids = [row.segment_id for row in rows]
         for first in range(0, len(ids), self._page_size):

@@ -1,10 +1,12 @@
-"""Tracks the segments that serve lookups: finished ones not covered by another in the epoch
-(Kafka's RemoteLogMetadataCache).
+"""Tracks which segments serve lookups, as Kafka's RemoteLogMetadataCache does.
+
+In each leader epoch, a finished segment is *referenced*, and so visible to lookups, unless another
+one covers it. A segment *covers* another if it holds all the other's offsets and more, or the same
+offsets and was finished later.
 
 Kafka keeps the copy that was finished last unless an older one reaches further, and forgets what it
-displaced. We keep flags on everything: a copy covers another when it holds all its offsets and
-more, or the same and was finished later. When a covering copy is deleted, the copies that it
-covered become visible again.
+displaced. Here every segment keeps a flag, so when a covering segment is deleted, the segments that
+it covered become visible again.
 """
 
 import uuid
@@ -110,7 +112,11 @@ async def unreference(connection: AsyncConnection, values: Mapping[str, Any]) ->
 
 
 async def reference_uncovered(connection: AsyncConnection, values: Mapping[str, Any]) -> None:
-    """Restores the finished segments that begin in the given ranges of epochs, and that no other covers any more."""
+    """Makes the finished segments that nothing covers any more visible to lookups again.
+
+    `values` has a partition and, as `epochs`, `epoch_starts` and `epoch_ends`, the ranges of
+    offsets in which those segments may begin.
+    """
     rows = await _UNCOVERED.rows(connection, values)
     again = [
         {
@@ -126,7 +132,8 @@ async def reference_uncovered(connection: AsyncConnection, values: Mapping[str, 
 
 
 def _newly_uncovered(rows: Iterable[_RangeRow]) -> list[_RangeRow]:
-    """Unreferenced segments that no other covers, ordered with covering ones first."""
+    """Returns the rows that are not referenced, although no other row of their epoch covers them."""
+    # In this order, a segment comes after every segment that covers it.
     ordered = sorted(
         rows,
         key=lambda row: (
@@ -137,13 +144,13 @@ def _newly_uncovered(rows: Iterable[_RangeRow]) -> list[_RangeRow]:
         ),
     )
     uncovered = []
-    epoch, reached = None, -1
+    epoch, highest_end_offset = None, -1
     for row in ordered:
         if row.leader_epoch != epoch:
-            epoch, reached = row.leader_epoch, -1
-        if row.end_offset <= reached:
+            epoch, highest_end_offset = row.leader_epoch, -1
+        if row.end_offset <= highest_end_offset:
             continue
-        reached = row.end_offset
+        highest_end_offset = row.end_offset
         if not row.referenced:
             uncovered.append(row)
     return uncovered
