@@ -1,7 +1,11 @@
-"""The WAL File Manager: collects registrations, scans the store, asks leaders and deletes files.
+"""The WAL File Manager, which deletes the WAL files of leader-based topics once nothing needs them.
 
-Its state is in the catalog, so several managers can run at once. Each asks only the brokers
-that are registered with it.
+The *catalog* records each WAL file with its *pins*: the partitions that still need the file. Files
+enter it when a broker registers them, or when a scan finds them in the store. A leader's *report*
+lists the files that a partition still references, and applying it releases the pins of others.
+
+All state is in the catalog, so several managers can run at once. Each asks only the brokers that
+are registered with it.
 """
 
 import asyncio
@@ -65,7 +69,7 @@ class WalFileManager:
         self._store_of = store_of
         self._brokers = brokers
         self._reports = reports
-        self._applied: dict[TopicIdPartition, int] = {}
+        self._applied_hashes: dict[TopicIdPartition, int] = {}
         """The hash of the files in each pinning partition's last applied report."""
         self.summary: wal.WalSummary | None = None
         self.deletions: Deletions[wal.WalFileId] = Deletions("WAL files of leader-based topics")
@@ -82,6 +86,7 @@ class WalFileManager:
         stored = await store.scan()
         known = {file.id async for file in self._catalog.files()}
         unknown = (file for file in stored if file.id not in known)
+        # The readers share one iterator, so each file is read once.
         readers = (self._record(store, unknown) for _ in range(_FOOTERS_AT_ONCE))
         self.unreadable_files = sum(await gather_all(readers))
 
@@ -101,31 +106,34 @@ class WalFileManager:
         return unreadable
 
     async def sweep(self) -> None:
-        """Asks the leaders of pinning partitions for reports, then deletes the released files."""
+        """Asks the leaders of partitions that pin files for reports, then deletes the released files."""
         self.summary = summary = await self._catalog.summary()
         if not summary.files:
             self.deletions.forget()  # another manager has deleted them
         if not summary.files or summary.suspended:
             return
-        led: defaultdict[int, dict[TopicIdPartition, int]] = defaultdict(dict)
+        pin_counts_by_leader: defaultdict[int, dict[TopicIdPartition, int]] = defaultdict(dict)
         for pins in await self._catalog.pins():
             if pins.reason is wal.PinReason.NOT_RELEASED:
-                led[pins.leader][pins.topic_id_partition] = pins.files
-        self._applied = {
-            tip: self._applied[tip]
-            for pinning in led.values()
-            for tip in pinning
-            if tip in self._applied
+                pin_counts_by_leader[pins.leader][pins.topic_id_partition] = pins.files
+        # Forgets the reports of partitions that are not asked in this sweep.
+        self._applied_hashes = {
+            tip: self._applied_hashes[tip]
+            for pin_counts in pin_counts_by_leader.values()
+            for tip in pin_counts
+            if tip in self._applied_hashes
         }
         async with asyncio.TaskGroup() as group:
             for broker in self._brokers():
-                group.create_task(self._ask(broker, led[broker.broker_id]))
-        await self._delete(self._store_of(summary.cluster_id))
+                group.create_task(self._ask(broker, pin_counts_by_leader[broker.broker_id]))
+        await self._delete_released(self._store_of(summary.cluster_id))
 
     async def _ask(self, broker: Broker, pinned: Mapping[TopicIdPartition, int]) -> None:
-        """Applies a broker's reports for partitions that pin these numbers of files.
+        """Fetches a broker's reports for the partitions in `pinned`, and applies them.
 
-        A slow partition repeats its report for hours. That releases nothing unless it has more pins than references.
+        `pinned` has the number of files that each partition pins. A slow partition repeats the
+        same report for hours. A repeated report is skipped if it names as many files as the
+        partition pins, because it would release nothing. Failures are only logged.
         """
         partitions = list(pinned)
         try:
@@ -134,13 +142,17 @@ class WalFileManager:
                 async with aclosing(reports):
                     async for report in reports:
                         tip, digest = report.topic_id_partition, hash(report.files)
-                        if self._applied.get(tip) != digest or pinned[tip] != len(report.files):
+                        if self._applied_hashes.get(tip) != digest or pinned[tip] != len(
+                            report.files
+                        ):
                             await self._catalog.apply(report)
-                            self._applied[tip] = digest
+                            self._applied_hashes[tip] = digest
         except AquiferError as error:
             logger.warning("wal_reports_failed", broker_id=broker.broker_id, error=error.message)
 
-    async def _delete(self, store: StoredWal) -> None:
+    async def _delete_released(self, store: StoredWal) -> None:
+        """Deletes the files that the catalog calls deletable, from the store and then the catalog."""
+
         async def delete(batch: Sequence[wal.WalFileId]) -> Mapping[wal.WalFileId, str]:
             left = await store.delete_each(batch)
             if gone := [file_id for file_id in batch if file_id not in left]:
@@ -149,7 +161,7 @@ class WalFileManager:
             return left
 
         files = [file.id async for file in self._catalog.files(deletable=True)]
-        before = self.deleted_files
+        deleted_before = self.deleted_files
         await self.deletions.run(files, delete)
-        if deleted := self.deleted_files - before:
+        if deleted := self.deleted_files - deleted_before:
             logger.info("wal_files_deleted", files=deleted, highest_epoch=files[-1].epoch)

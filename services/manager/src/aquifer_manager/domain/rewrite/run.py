@@ -1,10 +1,16 @@
-"""Carries out the merges and the compaction that a backlog names."""
+"""Carries out the merges and the compaction that are due for a partition.
+
+The inputs are *stretches*: single finished segments, or several whose offsets overlap. A stretch's
+`stop` is the offset after its last one. Each group of adjacent stretches is replaced by one output
+segment. The producer snapshot at a stretch's end lists the transactions that are open there, and
+may record that they abort later.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
-from typing import IO
+from typing import IO, Final
 
 from aquifer_core.capabilities.segment_replacement import Replacement
 from aquifer_core.config.definitions import LONG_MAX
@@ -27,6 +33,8 @@ from aquifer_manager.domain.rewrite.output import BatchRule, Output
 from aquifer_manager.domain.rewrite.replacer import Replacer
 from aquifer_manager.domain.rewrite.stretches import Stretch, size_of
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction
+
+_NO_DELETE_HORIZON: Final = -1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,35 +74,47 @@ class RewriteRun:
         )
 
     async def merge(self, group: Sequence[Stretch]) -> None:
-        """Joins adjacent stretches. Every batch that reaches the kept start keeps its bytes."""
+        """Replaces adjacent stretches with one segment. A single stretch is only trimmed.
+
+        Batches that end below the kept start are dropped, and all others are copied unchanged.
+        """
         with self._span("merge segments", group), self._parts.scratch() as file:
             aborted = [entry for stretch in group for entry in await self._inputs.aborted(stretch)]
             output = await self._write(group, aborted, file, None)
             if len(group) > 1 and await self._may_have_open_transactions(output):
                 open_at_ends = [await self._inputs.open_at_end(stretch) for stretch in group]
                 _check_outcomes(group, aborted, open_at_ends)
+            # A trim does not count as a merge, and keeps the stretch's rewrite history.
             merges = max(stretch.rewrite.merges for stretch in group) + (len(group) > 1)
             rewrite = group[0].rewrite if len(group) == 1 else SegmentRewrite()
             await self._replace(output, replace(rewrite, merges=merges), ActionKind.MERGED)
 
     async def compact(self, stretches: Sequence[Stretch]) -> None:
-        """Makes one compaction pass, oldest first, so that a value is gone before its tombstone,
-        and data before its marker.
+        """Makes one compaction pass over the stretches, as far as their keys could be indexed.
+
+        The oldest stretches are replaced first, so that a value is gone before its tombstone, and a
+        transaction's data before its marker.
         """
         with self._span("compact", stretches):
             transactions = [await self._inputs.transactions(stretch) for stretch in stretches]
-            batches = await self._index(stretches, transactions)
-            stretches = [stretch for stretch in stretches if stretch.start < batches.end_offset]
-            at = 0
-            while at < len(stretches):
-                group = self._limits.fitting(stretches, at, self._limits.compaction_span_ms)
-                await self._compact_group(group, transactions[at : at + len(group)], batches)
-                at += len(group)
+            batch_filter = await self._index(stretches, transactions)
+            stretches = [
+                stretch for stretch in stretches if stretch.start < batch_filter.end_offset
+            ]
+            position = 0
+            while position < len(stretches):
+                group = self._limits.fitting(stretches, position, self._limits.compaction_span_ms)
+                await self._compact_group(
+                    group, transactions[position : position + len(group)], batch_filter
+                )
+                position += len(group)
 
     async def _may_have_open_transactions(self, output: Output) -> bool:
-        """Whether a transaction may be open at the end of an input.
+        """Whether a transaction may be open at the end of any input of `output`.
 
-        If none is after the first, only a later batch can open one.
+        The answer is False only if no transaction is open at the end of the first input, and no
+        batch can have opened one later. Batches below the kept start were not read, so they may
+        have.
         """
         first = output.inputs[0]
         if output.has_transactions or self._kept_start > first.stop:
@@ -104,25 +124,38 @@ class RewriteRun:
     async def _index(
         self, stretches: Sequence[Stretch], transactions: Sequence[Transactions]
     ) -> BatchFilter:
-        """Builds a filter that knows the latest offset of each key that is new since the last compaction."""
-        start, end = first_dirty_offset(stretches), _decided_until(stretches, transactions)
-        if end <= start < stretches[-1].stop:
+        """Builds the filter of one compaction pass, by indexing the keys of the dirty records.
+
+        The filter knows the latest offset of each key that was written since the last compaction.
+        Its `end_offset` is where the pass ends: at the end of the stretches, at the first
+        transaction with an unknown outcome, or where the memory for keys ran out.
+
+        Raises:
+            PreconditionError: A transaction with an unknown outcome blocks all dirty records.
+        """
+        dirty_start, decided_end = (
+            first_dirty_offset(stretches),
+            _decided_until(stretches, transactions),
+        )
+        if decided_end <= dirty_start < stretches[-1].stop:
             raise PreconditionError(
-                f"{self._tip} cannot be compacted from offset {end} on, because no segment "
+                f"{self._tip} cannot be compacted from offset {decided_end} on, because no segment "
                 "records the outcome of a transaction there; this ends when a later segment is "
                 "tiered, unless records are missing after it",
                 reason=ErrorReason.OFFSET_CONSTRAINT,
             )
         snapshot = await self._inputs.at_end(stretches[-1], IndexType.PRODUCER_SNAPSHOT)
-        producers = ProducerState.from_snapshot(end, snapshot).summaries() if snapshot else ()
+        producers = (
+            ProducerState.from_snapshot(decided_end, snapshot).summaries() if snapshot else ()
+        )
         clock = self._parts.clock
         now_ms = expiry_time_ms(clock)
-        batches = BatchFilter(
-            end_offset=end,
+        batch_filter = BatchFilter(
+            end_offset=decided_end,
             aborted=(
                 entry
-                for known in transactions
-                for entry in (*known.aborted, *_aborted_later(known.open_at_end))
+                for of_stretch in transactions
+                for entry in (*of_stretch.aborted, *_aborted_later(of_stretch.open_at_end))
             ),
             producers={
                 producer.producer_id: (producer.producer_epoch, producer.last_offset)
@@ -133,46 +166,63 @@ class RewriteRun:
             delete_retention_ms=self._limits.config.delete_retention_ms
             + max(0, clock.now_ms() - now_ms),
         )
-        await asyncio.to_thread(batches.index, (), start, self._parts.buffer_bytes)
-        dirty = [stretch for stretch in stretches if stretch.stop > start]
-        async with closing(self._inputs.batches(dirty, max(start, self._kept_start))) as read:
-            async for some in read:
-                await asyncio.to_thread(batches.index_more, some, start)
-                if batches.end_offset < end:
+        # Indexing no batches only allocates the map of keys, which `index_more` then fills.
+        await asyncio.to_thread(batch_filter.index, (), dirty_start, self._parts.buffer_bytes)
+        dirty = [stretch for stretch in stretches if stretch.stop > dirty_start]
+        async with closing(
+            self._inputs.batches(dirty, max(dirty_start, self._kept_start))
+        ) as stream:
+            async for batches in stream:
+                await asyncio.to_thread(batch_filter.index_more, batches, dirty_start)
+                is_key_map_full = batch_filter.end_offset < decided_end
+                if is_key_map_full:
                     break
-        clean = [stretch for stretch in stretches if stretch.start < start]
-        await self._note_last_records(clean, start, batches)
-        return batches
+        clean = [stretch for stretch in stretches if stretch.start < dirty_start]
+        await self._note_last_records(clean, dirty_start, batch_filter)
+        return batch_filter
 
     async def _note_last_records(
         self, clean: Sequence[Stretch], end_offset: int, batches: BatchFilter
     ) -> None:
-        """Shows the filter the last records below `end_offset`, unless it has seen later ones."""
+        """Shows the filter `batches` the last committed records, if it has not seen any yet.
 
-        def note(some: Sequence[RecordBatch]) -> None:
-            for batch in some:
+        The filter keeps the log's last committed record even if it is an expired tombstone. The
+        clean stretches are read newest first, below `end_offset`, until one has committed records.
+        """
+
+        def note(some_batches: Sequence[RecordBatch]) -> None:
+            for batch in some_batches:
                 if batch.base_offset < end_offset:
                     batches.note_records(batch)
 
         for stretch in reversed(clean):
             if batches.last_batch_offset >= 0:
                 return
-            async with closing(self._inputs.batches([stretch], self._kept_start)) as read:
-                async for some in read:
-                    await asyncio.to_thread(note, some)
+            async with closing(self._inputs.batches([stretch], self._kept_start)) as stream:
+                async for some_batches in stream:
+                    await asyncio.to_thread(note, some_batches)
 
     async def _compact_group(
-        self, group: Sequence[Stretch], transactions: Sequence[Transactions], batches: BatchFilter
+        self,
+        group: Sequence[Stretch],
+        transactions: Sequence[Transactions],
+        batches: BatchFilter,
     ) -> None:
+        """Compacts adjacent stretches with the filter `batches` into one segment that replaces them.
+
+        A single stretch is left in place if neither its batches nor its rewrite history would
+        change.
+        """
+        # The filter serves the whole pass, but these two results must describe only this group.
         batches.next_horizon_ms, batches.has_erased = LONG_MAX, False
         with self._parts.scratch() as file:
-            aborted = [entry for known in transactions for entry in known.aborted]
+            aborted = [entry for of_stretch in transactions for entry in of_stretch.aborted]
             output = await self._write(group, aborted, file, batches.filter)
             rewrite = replace(
                 group[0].rewrite,
                 merges=max(stretch.rewrite.merges for stretch in group),
                 compacted_below=min(batches.end_offset, group[-1].stop),
-                next_horizon_ms=-1
+                next_horizon_ms=_NO_DELETE_HORIZON
                 if batches.next_horizon_ms == LONG_MAX
                 else batches.next_horizon_ms,
                 erased_after=self._generation if batches.has_erased else 0,
@@ -187,21 +237,31 @@ class RewriteRun:
         file: IO[bytes],
         rule: BatchRule | None,
     ) -> Output:
-        kept = (entry for entry in aborted if entry.last_offset >= self._kept_start)
-        output = Output(group, kept, file, self._limits.config.index_interval_bytes)
-        async with closing(self._inputs.batches(group, self._kept_start)) as read:
-            async for some in read:
-                await asyncio.to_thread(output.add, some, rule)
+        """Assembles the output segment in `file` from the group's batches, from the kept start on.
+
+        `rule` may rewrite or drop each batch. `aborted` has the entries for the transaction index.
+        """
+        kept_aborts = (entry for entry in aborted if entry.last_offset >= self._kept_start)
+        output = Output(group, kept_aborts, file, self._limits.config.index_interval_bytes)
+        async with closing(self._inputs.batches(group, self._kept_start)) as stream:
+            async for batches in stream:
+                await asyncio.to_thread(output.add, batches, rule)
         return output
 
     async def _replace(self, output: Output, rewrite: SegmentRewrite, kind: ActionKind) -> None:
+        """Uploads an assembled output, commits it in place of its inputs, and records the action.
+
+        Raises:
+            NotLeaderError: The partition has no leader that is registered with this manager.
+        """
         parts, group = self._parts, output.inputs
         await self._inputs.pace(output.size_bytes)
         data = output.data(
             producer_snapshot=await self._inputs.at_end(group[-1], IndexType.PRODUCER_SNAPSHOT),
             leader_epochs=await self._inputs.at_end(group[-1], IndexType.LEADER_EPOCH) or b"",
         )
-        # Released records are the same under every leader, so a long compaction may continue under a new one.
+        # The inputs are below the released offset, so their records are the same under every
+        # leader, and a long compaction may continue under a new leader.
         if (leader := parts.registry.leader(self._tip)) is None:
             raise NotLeaderError(
                 f"the leader of {self._tip} is no longer registered with this manager"
@@ -214,9 +274,11 @@ class RewriteRun:
             leader_epoch=leader.leader_epoch,
             compacts=kind is ActionKind.COMPACTED,
         )
-        done = await parts.replacer.replace(replacement, data, keep_inputs_ms=self._limits.grace_ms)
+        committed = await parts.replacer.replace(
+            replacement, data, keep_inputs_ms=self._limits.grace_ms
+        )
         parts.telemetry.count("rewrite.bytes", output.size_bytes, self._tip.topic)
-        self.actions.append(TaskAction(segment=done, action=kind, reason="REPLACED_INPUTS"))
+        self.actions.append(TaskAction(segment=committed, action=kind, reason="REPLACED_INPUTS"))
 
     def _span(self, name: str, stretches: Sequence[Stretch]) -> AbstractContextManager[None]:
         attributes = {
@@ -242,18 +304,24 @@ def _aborted_later(open_at_end: OpenAtEnd | None) -> Sequence[AbortedTransaction
 
 
 def _decided_until(stretches: Sequence[Stretch], transactions: Sequence[Transactions]) -> int:
-    """The first offset of a transaction whose marker is beyond these stretches or in a gap, and
-    whose outcome no snapshot has.
+    """Returns the offset below which the outcome of every transaction is known.
+
+    An outcome is unknown if the transaction's marker lies beyond the stretches or in a gap between
+    them, and no producer snapshot records the outcome. If a stretch before such a place has no
+    snapshot, all of that stretch counts as undecided.
     """
     bounds = [stretches[-1].stop]
-    for stretch, following, known in zip(
+    for stretch, following, of_stretch in zip(
         stretches, [*stretches[1:], None], transactions, strict=True
     ):
-        if following is None or following.start > stretch.stop:
-            if known.open_at_end is None:
+        is_last_or_before_gap = following is None or following.start > stretch.stop
+        if is_last_or_before_gap:
+            if of_stretch.open_at_end is None:
                 bounds.append(stretch.start)
             else:
-                bounds += (transaction.first_offset for transaction in known.open_at_end.undecided)
+                bounds += (
+                    transaction.first_offset for transaction in of_stretch.open_at_end.undecided
+                )
     return min(bounds)
 
 
@@ -262,16 +330,18 @@ def _check_outcomes(
     aborted: Sequence[AbortedTransaction],
     open_at_ends: Sequence[OpenAtEnd | None],
 ) -> None:
-    """Refuses a merge that would lose an abort.
+    """Raises `PreconditionError` if merging the group would forget that a transaction aborted.
 
-    A merge keeps only the last snapshot, so no abort may be known from an earlier one alone.
+    A merge keeps the entries of the transaction indexes (`aborted`), but only the last stretch's
+    producer snapshot. So no abort may be known from an earlier snapshot alone. `open_at_ends` has
+    what each stretch's snapshot says.
     """
-    kept = [*aborted, *_aborted_later(open_at_ends[-1])]
-    known = {(abort.producer_id, abort.first_offset) for abort in kept}
+    kept_aborts = [*aborted, *_aborted_later(open_at_ends[-1])]
+    kept_ids = {(abort.producer_id, abort.first_offset) for abort in kept_aborts}
     for entry in (
         entry for of_stretch in open_at_ends[:-1] for entry in _aborted_later(of_stretch)
     ):
-        if (entry.producer_id, entry.first_offset) not in known:
+        if (entry.producer_id, entry.first_offset) not in kept_ids:
             raise PreconditionError(
                 f"offsets {group[0].start}-{group[-1].stop - 1} are not merged, because the marker of the transaction"
                 f" at offset {entry.first_offset} is lost and its aborted records would become visible",

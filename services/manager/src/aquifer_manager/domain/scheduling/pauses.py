@@ -1,4 +1,7 @@
-"""Operator pauses, stored in metadata and checked before each task run."""
+"""Keeps the pauses with which operators stop the tasks of a topic or a partition.
+
+Pauses are stored in metadata and checked before each task run.
+"""
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
@@ -29,8 +32,9 @@ _MAX_LOGGED_NAMES: Final = 20
 class PausedTasks:
     """Loads all pauses from metadata and caches them briefly.
 
-    Pauses are held in memory if metadata is unavailable, or if `metadata` is None because its plugin does not
-    store them.
+    A *durable* pause is stored in metadata, and applies to all managers. A *local* pause is held
+    only in this manager's memory: until it is stored, because metadata is unavailable, or because
+    `metadata` is None since its plugin does not store pauses.
     """
 
     def __init__(self, metadata: TaskPauses | None, *, clock: Clock, fresh_for_s: float) -> None:
@@ -39,10 +43,10 @@ class PausedTasks:
         self._clock = clock
         self._fresh_for_s = fresh_for_s
         self._durable: dict[PauseTarget, TaskPause] = {}
-        self._held: dict[PauseTarget, TaskPause] = {}
-        self._asked_s = float("-inf")
+        self._local: dict[PauseTarget, TaskPause] = {}
+        self._refreshed_s = float("-inf")
         self._on_resumed: Callable[[Collection[PauseTarget]], None] = lambda _: None
-        # A listing started before a change would overwrite it in the cache.
+        # Without the lock, a listing that began before a change would undo that change in the cache.
         self._lock = asyncio.Lock()
         self._refreshes: RequestBatcher[None, None] = RequestBatcher(
             self._refresh, most_together=_MAX_CALLERS
@@ -55,7 +59,7 @@ class PausedTasks:
     def of(self, tip: TopicIdPartition) -> tuple[TaskPause, ...]:
         """The cached pauses that apply to a partition: its own, its topic's, or both."""
         pauses = (
-            self._durable.get(target) or self._held.get(target) for target in (tip, tip.topic)
+            self._durable.get(target) or self._local.get(target) for target in (tip, tip.topic)
         )
         return tuple(pause for pause in pauses if pause is not None)
 
@@ -69,7 +73,7 @@ class PausedTasks:
         Raises:
             AquiferError: metadata did not respond: nothing may begin.
         """
-        age_s = self._clock.monotonic_s() - self._asked_s
+        age_s = self._clock.monotonic_s() - self._refreshed_s
         if self._metadata is not None and age_s >= self._fresh_for_s:
             await self._refreshes.answer(None)
 
@@ -90,33 +94,35 @@ class PausedTasks:
         Returns whether the pause is durable. Idempotent.
 
         Raises:
-            InvalidRequestError: see `check_new_pauses`.
+            InvalidRequestError: `check_new_pauses` or metadata refused the request.
             RemoteStorageUnavailableError: metadata could not be updated; the pause applies to this
                 manager only.
         """
         check_new_pauses(targets, paused_by, reason)
-        new = {
+        new_pauses = {
             target: TaskPause(
                 target=target, since_ms=self._clock.now_ms(), paused_by=paused_by, reason=reason
             )
             for target in targets
         }
-        added = new.keys() - self._held.keys()
-        self._held = new | self._held
+        added_targets = new_pauses.keys() - self._local.keys()
+        self._local = new_pauses | self._local
         if self._metadata is None:
             return False
         try:
             async with self._lock:
                 await self._metadata.pause_tasks(targets, paused_by=paused_by, reason=reason)
-                self._durable = new | self._durable
+                self._durable = new_pauses | self._durable
         except InvalidRequestError:
-            self._release(added)
+            self._release(added_targets)  # a refused pause must not apply locally either
             raise
         except RETRIABLE as error:
             raise _not_stored("paused at this manager only", error) from error
-        self._release(targets)
+        self._release(targets)  # the durable pauses take the place of the local ones
         _log("tasks_paused", targets, paused_by=paused_by, reason=reason)
-        with suppress(AquiferError):  # the loop also loads the author and time of an earlier pause
+        # A target that was already paused keeps its author and time, which this loads. If that
+        # fails, the periodic refresh loads them.
+        with suppress(AquiferError):
             await self.refresh()
         return True
 
@@ -139,16 +145,21 @@ class PausedTasks:
         return self._metadata is not None
 
     async def _refresh(self, asked: Sequence[None]) -> list[None]:
+        """Reloads the durable pauses once for a batch of concurrent callers.
+
+        `RequestBatcher` expects one result for each request, so this returns a None for each.
+        """
         assert self._metadata is not None
         async with self._lock:
-            asked_s = self._clock.monotonic_s()
+            started_s = self._clock.monotonic_s()
             async with closing(self._metadata.list_task_pauses()) as listing:
                 pauses = {pause.target: pause async for pause in listing}
             self._take(pauses)
-            self._asked_s = asked_s
+            self._refreshed_s = started_s
         return [None] * len(asked)
 
     def _take(self, pauses: dict[PauseTarget, TaskPause]) -> None:
+        """Caches a new listing of durable pauses, logs the changes, and reports resumed targets."""
         begun = pauses.keys() - self._durable.keys()
         ended = self._durable.keys() - pauses.keys()
         self._durable = pauses
@@ -159,7 +170,8 @@ class PausedTasks:
             self._on_resumed(ended)
 
     def _release(self, targets: Collection[PauseTarget]) -> None:
-        self._held = _without(self._held, targets)
+        """Forgets the local pauses of these targets."""
+        self._local = _without(self._local, targets)
 
 
 def _without(

@@ -365,10 +365,7 @@ class SqlBrokerStore:
         existing: rows.BrokerRow,
         announced: BrokerInfo,
     ) -> Lease:
-        """Updates the row of a process that already holds a lease, and keeps its broker epoch.
-
-        If the update may affect leadership, the broker's partitions are routed anew.
-        """
+        """Updates the row of a process that already holds a lease, and keeps its broker epoch."""
         brokers = await rows.load_brokers(changes.connection)
         await changes.connection.execute(
             update(broker)
@@ -378,7 +375,8 @@ class SqlBrokerStore:
         if rows.broker_values(rows.broker_from_row(existing)) != rows.broker_values(announced):
             changes.broker_ids.add(announced.broker_id)
         if may_move_partitions(brokers, await rows.load_brokers(changes.connection)):
-            # The rule changes nothing. Only the routing that follows every rule is wanted.
+            # This rule changes nothing itself. `apply_transition` then adjusts each partition to the
+            # brokers that can serve clients.
             await apply_transition(
                 changes,
                 topic_partition.c.replicas.contains([announced.broker_id]),
@@ -420,7 +418,7 @@ class SqlBrokerStore:
             .on_conflict_do_update(index_elements=[broker.c.broker_id], set_=values)
         )
         changes.broker_ids.add(announced.broker_id)
-        # The same process has returned, or a new one names the stored epoch as its previous one.
+        # Either the same process has returned, or the broker stopped cleanly in the stored epoch.
         logs_are_intact = existing is not None and (
             existing.incarnation == announced.incarnation
             or existing.broker_epoch == announced.previous_broker_epoch

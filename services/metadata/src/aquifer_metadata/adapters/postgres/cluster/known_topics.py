@@ -126,9 +126,9 @@ async def attached(
 ) -> tuple[PartitionInfo, ...]:
     """Returns the partitions of a topic with a given id, ready to continue the id's earlier data.
 
-    Each partition is marked as recovering, and gets a leader epoch above those of its remote
-    segments and of its log in the journal. The rows of the remote partitions stay locked until the
-    end of the transaction.
+    Each partition gets a leader epoch above those of its remote segments and of its log in the
+    journal. One with several replicas starts without a leader, so that their logs are compared
+    first. The rows of the remote partitions stay locked until the end of the transaction.
 
     Raises:
         AlreadyExistsError: another topic has the id.

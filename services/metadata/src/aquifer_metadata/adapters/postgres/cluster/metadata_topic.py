@@ -217,7 +217,7 @@ class SqlMetadataTopicStore:
         """Stores the metadata topic in `state`, and finishes the cluster transaction.
 
         Its replication factor is lowered to the number of live brokers with disks and to the
-        configured maximum. Its configs record the factor that was asked for.
+        configured maximum. Its `min.insync.replicas` follows the factor that was asked for.
         """
         live_brokers = sum(
             broker.alive and not broker.is_stateless

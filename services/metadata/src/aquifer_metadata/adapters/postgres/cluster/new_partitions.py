@@ -1,4 +1,9 @@
-"""Partition count, replica assignment and initial leaders of new partitions."""
+"""Decides the count, the replicas and the first leaders of new partitions.
+
+A coordinated partition has no replicas, but a *home* (the broker that clients see as its leader)
+and a shard of the journal. As in Kafka, a partition count or replication factor of -1 in a request
+asks for the default.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -45,15 +50,19 @@ class TopicDefaults:
 
 
 class PartitionFactory:
-    """Builds the partitions of new and growing topics in one transaction; writes nothing."""
+    """Builds the partitions of new and growing topics in one transaction; writes nothing.
+
+    It reads each fact about the cluster once. It counts the partitions that it has built, so that
+    the later topics of a request are balanced against the earlier ones.
+    """
 
     def __init__(self, defaults: TopicDefaults) -> None:
         self._defaults = defaults
         self._brokers: tuple[BrokerInfo, ...] | None = None
-        self._counts: dict[str, DefaultCount] | None = None
+        self._default_counts: dict[str, DefaultCount] | None = None
         self._drained: frozenset[int] | None = None
-        self._present: int | None = None
-        self._homes: Counter[int] | None = None
+        self._cluster_partition_count: int | None = None
+        self._homes_per_broker: Counter[int] | None = None
         self._shards: ShardChooser | None = None
 
     def check_total(self, growths: Iterable[tuple[int, int]]) -> None:
@@ -70,23 +79,24 @@ class PartitionFactory:
 
     async def default_counts(self, connection: AsyncConnection) -> Mapping[str, DefaultCount]:
         """Returns the cluster's `num.partitions` and `default.replication.factor`, read once."""
-        if self._counts is None:
+        if self._default_counts is None:
             overrides = {
                 NUM_PARTITIONS: self._defaults.num_partitions,
                 DEFAULT_REPLICATION_FACTOR: self._defaults.replication_factor,
             }
             brokers = await self.brokers(connection)
-            self._counts = default_counts(
+            self._default_counts = default_counts(
                 brokers, await rows.load_broker_defaults(connection), overrides
             )
-        return self._counts
+        return self._default_counts
 
     async def count_of(self, connection: AsyncConnection, new: NewTopic) -> int:
-        """The number of partitions that a new topic asks for."""
+        """Returns the number of partitions that a new topic asks for, or else the default."""
         if new.assignments or new.num_partitions != -1:
             return len(new.assignments) or new.num_partitions
         if new.topic_id is not None:
-            # The brokers' default could add partitions to a restored topic, and so move its keys.
+            # A topic with a given id may be a restored one. The brokers' default could add
+            # partitions to it, and so move its keys.
             return self._defaults.num_partitions or 1
         return (await self.default_counts(connection))[NUM_PARTITIONS].value
 
@@ -96,9 +106,9 @@ class PartitionFactory:
         return replace(new, configs=stateless.with_default_mode(new.configs, brokers))
 
     async def with_declared_factor(self, connection: AsyncConnection, new: NewTopic) -> NewTopic:
-        """Records the replication factor among the configs of a coordinated topic.
+        """Returns `new` with its replication factor recorded among its configs, if it is coordinated.
 
-        Call it after `of_new`, which validates it.
+        Call this after `of_new`, which validates the factor.
         """
         if not is_coordinated(new.configs):
             return new
@@ -161,6 +171,11 @@ class PartitionFactory:
         factor: int,
         assignments: Mapping[int, tuple[int, ...]],
     ) -> tuple[PartitionInfo, ...]:
+        """Builds `count` partitions that follow the existing ones of `topic`.
+
+        A replicated topic gets the `assignments`, or else `factor` replicas that are spread over
+        the brokers. For a coordinated topic, both are only validated.
+        """
         first, has_homes = len(topic.partitions), is_coordinated(topic.configs)
         if assignments:
             placement.check_assignments(
@@ -172,41 +187,46 @@ class PartitionFactory:
         elif has_homes:
             placement.check_unused_factor(factor)
         if has_homes:
-            return await self._at_homes(connection, topic, range(first, first + count))
-        replicas = assignments or await self._spread(
+            return await self._build_coordinated(connection, topic, range(first, first + count))
+        replicas = assignments or await self._assign_replicas(
             connection, topic.configs, first_partition=first, count=count, factor=factor
         )
-        return await self._placed(connection, replicas)
+        return await self._build_replicated(connection, replicas)
 
-    async def _at_homes(
+    async def _build_coordinated(
         self, connection: AsyncConnection, topic: TopicInfo, numbers: range
     ) -> tuple[PartitionInfo, ...]:
-        if self._homes is None:
+        """Builds the coordinated partitions with these `numbers`, each with a home and a shard."""
+        if self._homes_per_broker is None:
             leader = topic_partition.c.leader
-            counts = select(leader, func.count()).where(rows.IS_COORDINATED).group_by(leader)
-            self._homes = Counter(dict((await connection.execute(counts)).all()))
-        made = homes.created(
-            numbers, await self.brokers(connection), present=topic.partitions, load=self._homes
+            count_by_home = select(leader, func.count()).where(rows.IS_COORDINATED).group_by(leader)
+            self._homes_per_broker = Counter(dict((await connection.execute(count_by_home)).all()))
+        partitions = homes.created(
+            numbers,
+            await self.brokers(connection),
+            present=topic.partitions,
+            load=self._homes_per_broker,
         )
-        self._homes.update(partition.leader for partition in made)
+        self._homes_per_broker.update(partition.leader for partition in partitions)
         if is_being_copied(topic.configs):
-            return made  # The promotion chooses the shards.
+            return partitions  # A linked topic gets its shards only when it is promoted.
         self._shards = self._shards or await ShardChooser.read(connection)
-        present = [partition.shard for partition in topic.partitions]
-        shards = self._shards.choose(len(made), present)
+        existing_shards = [partition.shard for partition in topic.partitions]
+        shards = self._shards.choose(len(partitions), existing_shards)
         return tuple(
             replace(partition, shard=shard) if shard != partition.shard else partition
-            for partition, shard in zip(made, shards, strict=True)
+            for partition, shard in zip(partitions, shards, strict=True)
         )
 
-    async def _placed(
+    async def _build_replicated(
         self, connection: AsyncConnection, replicas: Mapping[int, tuple[int, ...]]
     ) -> tuple[PartitionInfo, ...]:
+        """Builds partitions with their first leaders, from their replicas by partition number."""
         brokers = await self.brokers(connection)
         for assignment in set(replicas.values()):
             placement.check_can_replicate(assignment, brokers)
-        if self._present is not None:
-            self._present += len(replicas)
+        if self._cluster_partition_count is not None:
+            self._cluster_partition_count += len(replicas)
         live = {broker.broker_id for broker in brokers if broker.alive}
         withdrawn = {broker.broker_id for broker in brokers if broker.is_withdrawn}
         return tuple(
@@ -214,7 +234,7 @@ class PartitionFactory:
             for number in sorted(replicas)
         )
 
-    async def _spread(
+    async def _assign_replicas(
         self,
         connection: AsyncConnection,
         configs: Mapping[str, str],
@@ -223,10 +243,11 @@ class PartitionFactory:
         count: int,
         factor: int,
     ) -> dict[int, tuple[int, ...]]:
+        """Spreads the replicas of new partitions over the live brokers, and returns them by partition."""
         placement.check_replica_count(factor, self._defaults.max_replication_factor)
         brokers = await self.brokers(connection)
-        if self._present is None:
-            self._present = (
+        if self._cluster_partition_count is None:
+            self._cluster_partition_count = (
                 await connection.scalar(select(func.count()).select_from(topic_partition)) or 0
             )
         if self._drained is None:
@@ -236,7 +257,8 @@ class PartitionFactory:
             first_partition=first_partition,
             count=count,
             replication_factor=factor,
-            start=self._present - first_partition,
+            # Varies with the cluster's size, so that topics do not all begin with the same broker.
+            start=self._cluster_partition_count - first_partition,
             fixed_followers=is_true(configs, DISKLESS_ENABLE),
             drained=self._drained,
         )

@@ -1,4 +1,10 @@
-"""Applies the election rules to stored partitions, one transaction per batch."""
+"""Applies the rules of leadership to stored partitions, in one transaction per request.
+
+A *rule* is a function from a partition's state to its next state. The module `leadership` has the
+rules for replicated partitions, and `homes` those for coordinated ones. After each rule, `Routing`
+adjusts a replicated partition to the brokers that can serve clients. `live` names the brokers that
+hold a lease. `changes` is the transaction, which holds the cluster's lock.
+"""
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol
@@ -54,20 +60,25 @@ async def apply_transition(
     *,
     brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> None:
-    """Applies a rule to every partition that meets a condition on its own row, unless it is coordinated.
+    """Applies a rule to every replicated partition that meets `condition`, and stores the changes.
 
-    `brokers_before` is needed if the transaction has changed a broker.
+    `condition` may refer only to the partition's own row. `brokers_before` has the brokers before
+    the transaction, and is needed if the transaction has changed a broker.
     """
     connection = changes.connection
     affected = select(topic_partition.c.topic_id).where(condition)
     configs = await rows.load_election_configs(
         connection, hosted_topic.c.topic_id.in_(affected.correlate(None))
     )
-    if not (replicated := [key for key in configs if not rows.has_homes(configs[key])]):
+    if not (
+        replicated_topic_ids := [
+            topic_id for topic_id in configs if not rows.has_homes(configs[topic_id])
+        ]
+    ):
         return
     live = await rows.live_broker_epochs(connection)
     matching = await rows.load_partitions(
-        connection, condition, rows.has_id_of(topic_partition.c.topic_id, replicated)
+        connection, condition, rows.has_id_of(topic_partition.c.topic_id, replicated_topic_ids)
     )
     routed = await _routing_of(changes, matching, brokers_before)
     changed, slices = {}, TransactionSlices(connection)
@@ -90,11 +101,13 @@ class SqlPartitionStore:
         self._max_replication_factor = max_replication_factor
 
     async def change_isrs(self, requests: Sequence[IsrChange]) -> list[PartitionResult]:
+        """Applies leaders' ISR changes in one transaction, and returns a result for each."""
+
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await rows.live_broker_epochs(changes.connection)
-            # Refuse a leader that has not heard of its topic's conversion: it would adopt the
-            # returned state, and lead again.
             loaded = await _by_id(changes.connection, requests)
+            # A former leader that has not heard of its topic's conversion is told that the partition
+            # does not exist (None). It would otherwise adopt the returned state, and lead again.
             current = [
                 None
                 if stored
@@ -115,8 +128,13 @@ class SqlPartitionStore:
     async def report_replicas(
         self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
     ) -> None:
-        """Records the reports, and rewinds group offsets in the transaction that ends a leader's
-        recovery, so exactly once and before any write.
+        """Applies a broker's reports on its replicas.
+
+        A report that ends a leader's recovery also rewinds group offsets to where the log resumes.
+        Both happen in one transaction, so the rewind happens exactly once and before any new write.
+
+        Raises:
+            PreconditionError: The broker does not hold a lease in this epoch.
         """
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
@@ -129,17 +147,21 @@ class SqlPartitionStore:
                 )
             reported_ends = ReportedEnds()
             missing = [_key_of(report) for report in reports if report.is_missing]
-            known = await known_ends(changes.connection, missing)
+            ends_of_missing = await known_ends(changes.connection, missing)
 
             def reported(report: ReplicaReport, stored: rows.StoredPartition) -> PartitionInfo:
                 before = stored.state
                 if stored.coordinated:
                     return homes.reported(before, broker_id, report)
-                known_end = known.get(stored.key, 0)
+                known_end = ends_of_missing.get(stored.key, 0)
                 after = leadership.reported(
                     before, broker_id, report, live, unclean=stored.unclean, known_end=known_end
                 )
-                if (before.leader, before.leader_epoch) == (broker_id, report.leader_epoch):
+                is_from_leader = (before.leader, before.leader_epoch) == (
+                    broker_id,
+                    report.leader_epoch,
+                )
+                if is_from_leader:
                     reported_ends.add(stored, report, after)
                 return after
 
@@ -156,6 +178,11 @@ class SqlPartitionStore:
     async def give_up_replicas(
         self, broker_id: int, topic_id: KafkaUuid, partitions: Collection[int]
     ) -> list[int]:
+        """Stops waiting for the logs that a broker lacks in these partitions. Idempotent.
+
+        Returns the numbers of the partitions in which the broker's replica was missing.
+        """
+
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await rows.live_broker_epochs(changes.connection)
             loaded = await rows.load_partitions(
@@ -181,6 +208,12 @@ class SqlPartitionStore:
     async def elect_leaders(
         self, partitions: Sequence[TopicPartition], *, unclean: bool, per_partition: bool = False
     ) -> tuple[list[PartitionResult], int]:
+        """Holds elections, and returns a result for each partition and the cluster's version.
+
+        With `per_partition`, each partition succeeds or fails alone. Without it, the first error of
+        a named partition is raised and nothing changes, and an empty `partitions` means all that
+        clients see.
+        """
         elect = leadership.elected_by_type if per_partition else leadership.elected
 
         def elected(stored: rows.StoredPartition, live: Mapping[int, BrokerInfo]) -> PartitionInfo:
@@ -208,6 +241,11 @@ class SqlPartitionStore:
         *,
         per_partition: bool = False,
     ) -> tuple[list[PartitionResult], int]:
+        """Starts, replaces or cancels reassignments. Returns their results and the cluster's version.
+
+        With `per_partition`, each partition succeeds or fails alone, and an empty target cancels a
+        reassignment. Without it, the first error is raised and nothing changes.
+        """
         max_replicas = self._max_replication_factor
         target_of = dict(targets)
 
@@ -240,6 +278,12 @@ class SqlPartitionStore:
         *,
         atomic: bool = False,
     ) -> tuple[list[PartitionResult], int]:
+        """Runs `work` under the cluster's lock, and returns its results and the cluster's version.
+
+        If `atomic` is set, the first error among the results is raised, which rolls everything
+        back.
+        """
+
         async def transaction(connection: AsyncConnection) -> tuple[list[PartitionResult], int]:
             changes = await cluster_log.begin(connection)
             results = await work(changes)
@@ -258,6 +302,11 @@ async def _apply_each[Request: IsrChange | ReplicaReport | TopicPartition](
     requests: Iterable[tuple[Request, rows.StoredPartition | None]],
     rule: Callable[[Request, rows.StoredPartition], PartitionInfo],
 ) -> list[PartitionResult]:
+    """Applies `rule` to each request and its partition, stores the changes, and returns the results.
+
+    A partition of None does not exist. An error of the rule becomes that request's result. A later
+    request for the same partition sees the state that the earlier one produced.
+    """
     changed: dict[rows.PartitionKey, PartitionInfo] = {}
     results, requests = [], list(requests)
     routed = await _routing_of(changes, [stored for _, stored in requests if stored])
@@ -286,11 +335,13 @@ async def _routing_of(
     partitions: Iterable[rows.StoredPartition],
     brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> Callable[[rows.StoredPartition, PartitionInfo], PartitionInfo]:
-    """Returns a function that applies `Routing` to the next state of a replicated partition, and
-    leaves others alone.
+    """Returns a function that adjusts a partition's next state to the brokers that can serve clients.
+
+    The function takes the stored partition and its next state. It returns the next state of a
+    coordinated partition unchanged, so the brokers are loaded only if some partition is replicated.
     """
-    is_needed = any(not partition.coordinated for partition in partitions)
-    brokers = await rows.load_brokers(changes.connection) if is_needed else ()
+    has_replicated = any(not partition.coordinated for partition in partitions)
+    brokers = await rows.load_brokers(changes.connection) if has_replicated else ()
     routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
     return lambda stored, after: (
         after
@@ -313,6 +364,7 @@ def _key_of(request: IsrChange | ReplicaReport | HiddenPartition) -> rows.Partit
 async def _by_id(
     connection: AsyncConnection, requests: Sequence[IsrChange | ReplicaReport | HiddenPartition]
 ) -> list[rows.StoredPartition | None]:
+    """Loads the partition of each request by topic id, in order; None where it does not exist."""
     keys = list(map(_key_of, requests))
     numbers = literal(list({number for _, number in keys}), ARRAY(Integer))
     stored = await rows.load_partitions(
@@ -327,7 +379,10 @@ async def _by_id(
 async def _by_name(
     connection: AsyncConnection, names: Sequence[TopicPartition] | None
 ) -> dict[TopicPartition, rows.StoredPartition]:
-    """Returns the named partitions that exist, or all that clients see if `names` is None."""
+    """Returns the named partitions that exist, or all that clients see if `names` is None.
+
+    A `HiddenPartition` belongs to a topic in the trash, and is looked up by its topic id.
+    """
     is_named: ColumnElement[bool] = ~hosted_topic.c.is_hidden
     if names is not None:
         is_named &= rows.names_one_of(hosted_topic.c.name, topic_partition.c.partition, names)

@@ -1,4 +1,7 @@
-"""`RosterStore` on PostgreSQL."""
+"""Stores the roster, the list of service processes that report to the metadata service.
+
+A `Replica` here is the report of one such process, and not a replica of a partition.
+"""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -99,6 +102,10 @@ class SqlRosterStore:
         self._unserved = meter.create_gauge(**semconv.UNSERVED_SHARDS.arguments)
 
     async def exchange(self, reports: Mapping[int, Replica]) -> Roster:
+        """Stores reports by process id, and returns the whole roster, in one statement.
+
+        A report is skipped if a newer one is stored, or if its process has stopped.
+        """
         rows = [
             (process_id, replica.service, replica.state, replica.reported_ago_ms, _encoded(replica))
             for process_id, replica in reports.items()

@@ -1,4 +1,9 @@
-"""Rows of brokers, topics and partitions <-> domain values."""
+"""Loads and stores brokers, topics and partitions, converting between rows and domain values.
+
+The table `topic` has the topics that clients see. `hosted_topic` adds the *hidden* ones, which are
+in the trash but still hosted by brokers. Large results are handled in *steps* of limited size, and
+`TransactionSlices` lets other tasks run during long conversions.
+"""
 
 import json
 import uuid
@@ -179,7 +184,14 @@ class GapRow(NamedTuple):
 
 
 class StoredPartition(NamedTuple):
-    """A partition, its topic's name, and whether the topic allows unclean elections."""
+    """A partition with the facts about its topic that elections need.
+
+    Attributes:
+        unclean: Whether an unclean election is allowed.
+        coordinated: Whether it has a single serving broker instead of replicas.
+        leader_based: Whether it belongs to a leader-based diskless topic.
+        is_hidden: Whether its topic is in the trash.
+    """
 
     key: PartitionKey
     topic: str
@@ -220,7 +232,10 @@ def names_one_of(
     partition: ColumnElement[int],
     named: Collection[topology.TopicPartition],
 ) -> ColumnElement[bool]:
-    """Matches columns against any number of partitions."""
+    """Returns the SQL condition that the two columns name one of the `named` partitions.
+
+    The partitions are passed as two arrays, so there may be any number of them.
+    """
     topics = literal([key.topic for key in named], ARRAY(Text))
     numbers = literal([key.partition for key in named], ARRAY(Integer))
     return tuple_(topic_name, partition).in_(select(func.unnest(topics), func.unnest(numbers)))
@@ -277,7 +292,9 @@ def partition_from_row(row: PartitionRow) -> topology.PartitionInfo:
         },
         leader_recovering=row.leader_recovering,
         shard=row.shard,
-        directories={int(broker_id): intern(place) for broker_id, place in row.directories.items()},
+        directories={
+            int(broker_id): intern(directory) for broker_id, directory in row.directories.items()
+        },
         missing_replicas={int(broker_id): end for broker_id, end in row.missing_replicas.items()},
         min_resume_offset=row.min_resume_offset,
     )
@@ -350,9 +367,9 @@ async def load_hosted_topics(
     topic_ids: Iterable[uuid.UUID],
     if_deleted: Iterable[uuid.UUID] = (),
 ) -> tuple[topology.TopicInfo, ...]:
-    """Returns those of the topics that brokers host, with their partitions.
+    """Returns the topics among `topic_ids` that brokers host, with their partitions.
 
-    One of `if_deleted` counts only while it is hidden.
+    A topic among `if_deleted` is returned too, but only if it is hidden in the trash.
     """
     ids, key = list(topic_ids), hosted_topic.c.topic_id
     is_named = has_id_of(key, [*ids, *if_deleted])
@@ -364,6 +381,7 @@ async def load_hosted_topics(
 async def _with_partitions(
     connection: AsyncConnection, topics: Mapping[uuid.UUID, topology.TopicInfo]
 ) -> tuple[topology.TopicInfo, ...]:
+    """Returns the topics, in the same order, with their partitions loaded."""
     partitions: dict[uuid.UUID, list[topology.PartitionInfo]] = {}
     for step in _in_steps(topics):
         query = select(topic_partition).where(has_id_of(topic_partition.c.topic_id, step))
@@ -378,16 +396,19 @@ async def _with_partitions(
 async def load_bare_topics(
     connection: AsyncConnection, *conditions: ColumnElement[bool], among: FromClause = topic
 ) -> dict[uuid.UUID, topology.TopicInfo]:
-    """Returns the topics that meet conditions on `among`, without their partitions, by id in the order of names."""
+    """Returns topics with their configs and gaps but no partitions, by id and sorted by name.
+
+    `among` is the table `topic` or `hosted_topic`, to which the conditions must refer.
+    """
     is_hidden = among.c.get("is_hidden", false()).label("is_hidden")
     query = select(among.c.topic_id, among.c.name, among.c.configs, is_hidden).where(*conditions)
     if not (rows := await Query(_TopicRow, query.order_by(among.c.name)).rows(connection)):
         return {}
     gaps: dict[uuid.UUID, list[Gap]] = defaultdict(list)
-    recorded = (
+    gaps_query = (
         select(offset_gap).join(among, among.c.topic_id == offset_gap.c.topic_id).where(*conditions)
     )
-    for row in await Query(GapRow, recorded.order_by(*offset_gap.primary_key)).rows(connection):
+    for row in await Query(GapRow, gaps_query.order_by(*offset_gap.primary_key)).rows(connection):
         gaps[row.topic_id].append(row.gap)
 
     def convert(row: _TopicRow) -> tuple[uuid.UUID, topology.TopicInfo]:
@@ -406,7 +427,7 @@ async def load_bare_topics(
 async def load_named_partitions(
     connection: AsyncConnection, numbers: Mapping[uuid.UUID, Collection[int]]
 ) -> Mapping[uuid.UUID, Sequence[topology.PartitionInfo]]:
-    """Returns those of the named partitions that exist, by topic id and sorted by number."""
+    """Returns the partitions that `numbers` names by topic id, if they exist, sorted by number."""
     found: dict[uuid.UUID, list[topology.PartitionInfo]] = {}
     keys = ((topic_id, number) for topic_id in numbers for number in sorted(numbers[topic_id]))
     for step in _in_steps(keys):
@@ -424,6 +445,7 @@ async def load_named_partitions(
 async def _load_states(
     connection: AsyncConnection, query: Select[Any]
 ) -> defaultdict[uuid.UUID, list[topology.PartitionInfo]]:
+    """Runs a query of `topic_partition`, and returns the partitions by topic id, sorted by number."""
     states: defaultdict[uuid.UUID, list[topology.PartitionInfo]] = defaultdict(list)
     async for rows in _partition_pages(connection, PartitionRow, query):
         for row in rows:
@@ -434,10 +456,10 @@ async def _load_states(
 async def _partition_pages[R: (PartitionRow, _HostedPartitionRow)](
     connection: AsyncConnection, row_type: type[R], query: Select[Any]
 ) -> AsyncIterator[Sequence[R]]:
-    """Yields the rows of a query of `topic_partition` in the order of their keys, a few at a time.
+    """Yields the rows of a query of `topic_partition` in key order, one page per statement.
 
-    The driver converts a whole result without a pause, and a server-side cursor would stay open if
-    the call were cancelled.
+    One large result would block the event loop, because the driver converts it without a pause. A
+    server-side cursor would stay open if the call were cancelled.
     """
     key = tuple_(*topic_partition.primary_key)
     page = query = query.order_by(*topic_partition.primary_key).limit(_ROWS_PER_STEP + 1)
@@ -462,7 +484,8 @@ async def load_partitions(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
 ) -> list[StoredPartition]:
     """Returns the partitions that meet conditions, hidden ones too, sorted by topic id and number."""
-    # After a database rebuild, a replica that has yet to register is not known to be dead.
+    # An unclean election needs all replicas to be registered: after a database rebuild, one that has
+    # yet to register is not known to be dead.
     registered = set(await connection.scalars(select(broker.c.broker_id)))
     query = (
         select(topic_partition, hosted_topic.c.name, hosted_topic.c.is_hidden)
@@ -476,13 +499,13 @@ async def load_partitions(
         async for rows in _partition_pages(connection, _HostedPartitionRow, query)
         for row in rows
     ]
-    # Read once per topic: joined to the partitions, large configs would be unpacked for each of them.
-    topics = await load_election_configs(
+    # Configs are read once per topic. In a join, large ones would be unpacked for every partition.
+    configs_by_topic = await load_election_configs(
         connection, has_id_of(hosted_topic.c.topic_id, {found.topic_id for found in states})
     )
 
     def stored(found: _HostedState) -> StoredPartition:
-        configs = topics[found.topic_id]
+        configs = configs_by_topic[found.topic_id]
         return StoredPartition(
             key=(found.topic_id, found.state.partition),
             topic=found.name,
@@ -496,7 +519,7 @@ async def load_partitions(
             is_hidden=found.is_hidden,
         )
 
-    present = (found for found in states if found.topic_id in topics)
+    present = (found for found in states if found.topic_id in configs_by_topic)
     return await TransactionSlices(connection).map(stored, present)
 
 
@@ -508,7 +531,10 @@ def has_homes(configs: Mapping[str, str]) -> bool:
 async def load_election_configs(
     connection: AsyncConnection, condition: ColumnElement[bool]
 ) -> dict[uuid.UUID, dict[str, str]]:
-    """Returns the configs that decide how leaders are chosen, as `load_some_configs` does."""
+    """Returns the configs that decide how leaders are chosen, by topic id, without unset keys.
+
+    `condition` selects the topics, and refers to `hosted_topic`.
+    """
     return await load_some_configs(connection, _ELECTION_CONFIGS, condition)
 
 

@@ -54,8 +54,10 @@ SELECT topic_id, partition, version, :now_ms, :now_ms, 'tiering enabled again', 
 
 
 async def check_deletions_finished(connection: AsyncConnection, topic_id: uuid.UUID) -> bool:
-    """Returns whether a topic has deleted remote partitions to reopen, and locks their rows until
-    the transaction ends.
+    """Checks that no remote partition of a topic is still being deleted.
+
+    Returns whether the topic has fully deleted remote partitions, which `reopen` can reopen. Their
+    rows stay locked until the transaction ends.
 
     Raises:
         PreconditionError: remote data is still being deleted (INVALID_PARTITION_TRANSITION);

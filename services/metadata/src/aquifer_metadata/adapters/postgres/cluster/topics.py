@@ -1,6 +1,12 @@
 """Creates, deletes and extends topics.
 
-Every other change of the cluster waits for these transactions, so a request costs few queries per topic.
+Every other change of the cluster waits for these transactions, so a request costs few queries per
+topic.
+
+A request may give a topic's id. That restores a topic from the trash, configures one that a rebuild
+has recovered, or creates one that continues the id's remote segments. A *collision name* treats '.'
+and '_' alike, and no two topics may share one. As in Kafka, a partition count or replication factor
+of -1 asks for the default.
 """
 
 import asyncio
@@ -150,30 +156,33 @@ class SqlTopicStore:
         *,
         validate_only: bool = False,
     ) -> TopicResults:
-        """Creates topics as part of a larger transaction."""
+        """Creates topics as part of a larger transaction, and returns a result for each.
+
+        Accepted topics are collected and inserted in batches.
+        """
         creation = _Creation(
             changes=await cluster_log.begin(connection),
             defaults=await load_broker_defaults(connection),
             factory=PartitionFactory(self._defaults),
             space=ConfigSpace(connection),
             validate_only=validate_only,
-            taken=await _taken_names(connection, topics),
+            taken=await _load_taken_names(connection, topics),
         )
         counts = [await creation.factory.count_of(connection, new) for new in topics]
         creation.factory.check_total((0, count) for count in counts)
         results = []
         for new in topics:
-            # The checks of a given id read the tables.
+            # The checks of a given id read the tables, which must have the earlier topics by then.
             if new.topic_id is not None or len(creation.unwritten) >= _TOPICS_PER_INSERT:
                 await creation.flush()
-            results.append(await self._created(creation, new))
+            results.append(await self._create_one(creation, new))
             await asyncio.sleep(0)
         await creation.flush()
-        # A topic that is created under its id may continue a log.
-        made = (
+        # Only topics with a new id start at offset 0. One with a given id may continue a log.
+        with_new_ids = (
             result.topic for result, new in zip(results, topics, strict=True) if not new.topic_id
         )
-        await begin_bounds(connection, [to_uuid(topic.topic_id) for topic in made if topic])
+        await begin_bounds(connection, [to_uuid(topic.topic_id) for topic in with_new_ids if topic])
         await known_topics.note_given_ids(connection, creation.given_ids)
         return TopicResults(results=tuple(results), version=await creation.changes.finish())
 
@@ -188,7 +197,11 @@ class SqlTopicStore:
     async def delete_within(
         self, changes: ClusterTransaction, names: Sequence[str], topic_ids: Sequence[KafkaUuid]
     ) -> list[TopicResult]:
-        """Deletes topics as part of a larger change."""
+        """Deletes topics by name and by id, as part of a larger change.
+
+        Returns a result for each name, followed by one for each id. A topic that is named twice
+        does not exist the second time.
+        """
         connection = changes.connection
         named = has_text_of(topic.c.name, names)
         named |= has_id_of(topic.c.topic_id, map(to_uuid, topic_ids))
@@ -199,26 +212,30 @@ class SqlTopicStore:
         configs = await load_some_configs(
             connection, keys, has_id_of(hosted_topic.c.topic_id, name_of)
         )
-        gone: dict[uuid.UUID, str] = {}
+        to_delete: dict[uuid.UUID, str] = {}
 
-        def deleted(topic_id: uuid.UUID | None, name: str, asked: KafkaUuid | None) -> TopicResult:
-            if topic_id is None or topic_id not in name_of or topic_id in gone:
-                return TopicResult.failed(name, _no_topic(str(asked or name)), asked)
+        def deleted(
+            topic_id: uuid.UUID | None, name: str, requested_id: KafkaUuid | None
+        ) -> TopicResult:
+            if topic_id is None or topic_id not in name_of or topic_id in to_delete:
+                return TopicResult.failed(name, _no_topic(str(requested_id or name)), requested_id)
             name = name_of[topic_id]
             if error := in_use_error(name, configs[topic_id]):
-                return TopicResult.failed(name, error, asked)
-            gone[topic_id] = name
+                return TopicResult.failed(name, error, requested_id)
+            to_delete[topic_id] = name
             return TopicResult(name=name, topic_id=from_uuid(topic_id))
 
         results = [deleted(id_of.get(name), name, None) for name in names]
         results += [deleted(to_uuid(topic_id), "", topic_id) for topic_id in topic_ids]
-        if gone:
-            await self._remove(changes, gone, configs)
+        if to_delete:
+            await self._remove(changes, to_delete, configs)
         return results
 
     async def add_partitions(
         self, topics: Sequence[NewPartitions], *, validate_only: bool
     ) -> TopicResults:
+        """Adds partitions to topics in one transaction, and returns a result for each request."""
+
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)
             named = has_text_of(topic.c.name, (new.name for new in topics))
@@ -238,7 +255,8 @@ class SqlTopicStore:
                     result = TopicResult.failed(new.name, twice)
                 else:
                     result = await _grown(changes, factory, by_name[new.name], new, validate_only)
-                if result.reason is None:
+                has_succeeded = result.reason is None
+                if has_succeeded:
                     extended.add(new.name)
                 results.append(result)
                 await asyncio.sleep(0)
@@ -247,6 +265,8 @@ class SqlTopicStore:
         return await self._write(work)
 
     async def _write(self, work: Work[TopicResults]) -> TopicResults:
+        """Runs `work` in a transaction that is rolled back if topics may not be changed now."""
+
         async def checked(connection: AsyncConnection) -> TopicResults:
             results = await work(connection)
             await check_topics_writable(connection)  # last, because the work locks the cluster
@@ -256,23 +276,29 @@ class SqlTopicStore:
         self._signal.changed(CLUSTER)
         return results
 
-    async def _created(self, creation: _Creation, new: NewTopic) -> TopicResult:
+    async def _create_one(self, creation: _Creation, new: NewTopic) -> TopicResult:
+        """Creates one topic, or restores it if its id is in the trash. An error becomes its result."""
         connection = creation.changes.connection
         try:
             check_topic_name(new.name)
             if new.topic_id and (
-                kept := await restoring.find_kept(connection, to_uuid(new.topic_id))
+                in_trash := await restoring.find_kept(connection, to_uuid(new.topic_id))
             ):
-                return await self._restored(creation, kept, new)
+                return await self._restore_from_trash(creation, in_trash, new)
             ids = [to_uuid(new.topic_id)] if new.topic_id else []
             if new.from_trash and not await load_hosted_topics(connection, ids):
                 cause = f"topic {new.name!r} has just been erased from the trash"
                 return TopicResult(name=new.name, reason=ErrorReason.TOPIC_NOT_FOUND, message=cause)
-            return await self._made(creation, new)
+            return await self._create_new(creation, new)
         except AquiferError as error:
             return TopicResult.failed(new.name, error, _existing_id(error))
 
-    async def _made(self, creation: _Creation, given: NewTopic) -> TopicResult:
+    async def _create_new(self, creation: _Creation, given: NewTopic) -> TopicResult:
+        """Validates a topic that is not in the trash, builds its partitions, and queues its insertion.
+
+        `given` is the topic as requested, and `new` is the same with defaults applied. If a rebuild
+        has already recovered the topic under this id, that topic is configured instead.
+        """
         connection, new = creation.changes.connection, given
         if new.topic_id is None and collision_name(new.name) not in creation.taken:
             new = await creation.factory.with_default_mode(connection, new)
@@ -292,7 +318,7 @@ class SqlTopicStore:
         elif is_coordinated(new.configs):
             await require_coordinator(connection)
         await creation.space.take(new.configs, {})
-        made = TopicInfo(
+        created = TopicInfo(
             topic_id=KafkaUuid.ZERO
             if creation.validate_only
             else new.topic_id or KafkaUuid.random(),
@@ -301,19 +327,19 @@ class SqlTopicStore:
             configs=await _initial_configs(connection, new),
         )
         if not creation.validate_only:
-            creation.taken[collision_name(made.name)] = made.name, made.topic_id
-            creation.unwritten.append(made)
+            creation.taken[collision_name(created.name)] = created.name, created.topic_id
+            creation.unwritten.append(created)
             if new.topic_id is not None:
                 creation.given_ids.append(to_uuid(new.topic_id))
                 await known_topics.take_deletion_back(
                     connection, new.topic_id, now_ms=self._clock.now_ms(), trace_id=self._trace_id()
                 )
-        return TopicResult(name=new.name, topic_id=made.topic_id, topic=made)
+        return TopicResult(name=new.name, topic_id=created.topic_id, topic=created)
 
-    async def _restored(
+    async def _restore_from_trash(
         self, creation: _Creation, kept: restoring.KeptTopic, given: NewTopic
     ) -> TopicResult:
-        """Takes a topic out of the trash, with the request's settings and further partitions.
+        """Takes the topic `kept` out of the trash, with the settings and extra partitions of `given`.
 
         All checks precede the first write.
         """
@@ -337,24 +363,28 @@ class SqlTopicStore:
         if is_coordinated(new.configs) and given.replication_factor != -1:
             placement.check_unused_factor(given.replication_factor)
         new = await factory.with_declared_factor(connection, new)
-        made = TopicInfo(
+        restored = TopicInfo(
             topic_id=KafkaUuid.ZERO, name=new.name, partitions=partitions, configs=dict(new.configs)
         )
         added: tuple[PartitionInfo, ...] = ()
         if (count := len(given.assignments) or given.num_partitions) > len(partitions):
-            further = {n: given.assignments[n] for n in given.assignments if n >= len(partitions)}
-            more = NewPartitions(name=new.name, total_count=count, assignments=further)
-            added = await factory.of_grown(connection, made, more)
+            added_assignments = {
+                number: given.assignments[number]
+                for number in given.assignments
+                if number >= len(partitions)
+            }
+            growth = NewPartitions(name=new.name, total_count=count, assignments=added_assignments)
+            added = await factory.of_grown(connection, restored, growth)
         await creation.space.take(new.configs, {})
         if not creation.validate_only:
-            if kept.saved:
+            if kept.saved:  # brokers do not host it, so it first becomes a hidden topic
                 now_ms, trace_id = self._clock.now_ms(), self._trace_id()
                 await restoring.hide(changes, kept, partitions, now_ms=now_ms, trace_id=trace_id)
-            made = await restoring.reveal(changes, kept, new.configs)
-            await _insert_added(changes, made, added)
-            creation.taken[collision_name(made.name)] = made.name, made.topic_id
-        made = replace(made, partitions=made.partitions + added)
-        return TopicResult(name=new.name, topic_id=made.topic_id, topic=made)
+            restored = await restoring.reveal(changes, kept, new.configs)
+            await _insert_added(changes, restored, added)
+            creation.taken[collision_name(restored.name)] = restored.name, restored.topic_id
+        restored = replace(restored, partitions=restored.partitions + added)
+        return TopicResult(name=new.name, topic_id=restored.topic_id, topic=restored)
 
     async def _remove(
         self,
@@ -362,25 +392,34 @@ class SqlTopicStore:
         names: Mapping[uuid.UUID, str],
         configs: Mapping[uuid.UUID, Mapping[str, str]],
     ) -> None:
-        """Deletes topics, given as names by id. Those with a trash go there."""
+        """Deletes topics, given as names by id.
+
+        A topic with a grace period goes to the trash. Any other loses its partitions, and its
+        remote data may be deleted at once.
+        """
         connection, now_ms = changes.connection, self._clock.now_ms()
         rules = self._trash.rules()
-        kept = {key for key, name in names.items() if rules.grace_ms_of(name, configs[key])}
-        await deleted_topics.keep(connection, kept, now_ms=now_ms, grace_ms=rules.grace_ms)
-        unhosted = {key: names[key] for key in names if key not in kept}
-        tiered = {key for key in unhosted if REMOTE_STORAGE_ENABLE in configs[key]}
+        trashed = {
+            topic_id
+            for topic_id, name in names.items()
+            if rules.grace_ms_of(name, configs[topic_id])
+        }
+        await deleted_topics.keep(connection, trashed, now_ms=now_ms, grace_ms=rules.grace_ms)
+        erased = {topic_id: names[topic_id] for topic_id in names if topic_id not in trashed}
+        tiered = {topic_id for topic_id in erased if REMOTE_STORAGE_ENABLE in configs[topic_id]}
         await deleted_topics.remove_partitions(
-            changes, unhosted, tiered, now_ms=now_ms, trace_id=self._trace_id()
+            changes, erased, tiered, now_ms=now_ms, trace_id=self._trace_id()
         )
         await deleted_topics.remove_names(changes, names)
-        await deleted_topics.make_due(connection, names.keys() - kept if rules.grace_ms else ())
+        await deleted_topics.make_due(connection, names.keys() - trashed if rules.grace_ms else ())
 
 
 async def _configure_recovered(
     creation: _Creation, existing: TopicInfo, new: NewTopic
 ) -> TopicResult:
-    """Adds a request's settings and partitions to a topic that a rebuild has just restored, so that
-    creating it by id succeeds.
+    """Applies a request's settings and extra partitions to a topic that a rebuild has just restored.
+
+    The topic exists already, so a request to create it by id would otherwise fail.
     """
     changes = creation.changes
     configs = configs_to_store({**existing.configs, **new.configs}, existing.configs, new.configs)
@@ -408,9 +447,10 @@ async def _configure_recovered(
     )
 
 
-async def _taken_names(
+async def _load_taken_names(
     connection: AsyncConnection, topics: Sequence[NewTopic]
 ) -> dict[str, tuple[str, KafkaUuid]]:
+    """Returns the name and id of each existing topic that collides with a new one, by collision name."""
     # A name with NUL is refused as illegal, without failing the other topics.
     names = (collision_name(new.name) for new in topics if "\0" not in new.name)
     query = select(topic.c.collision_name, topic.c.name, topic.c.topic_id)
@@ -419,6 +459,7 @@ async def _taken_names(
 
 
 def _refuse_existing(taken: Mapping[str, tuple[str, KafkaUuid]], name: str) -> None:
+    """Raises if a topic in `taken` has this name or one that collides with it."""
     if (found := taken.get(collision_name(name))) is None:
         return
     found_name, found_id = found
@@ -441,6 +482,7 @@ async def _grown(
     new: NewPartitions,
     validate_only: bool,
 ) -> TopicResult:
+    """Adds the requested partitions to a topic, and returns the grown topic or the refusal."""
     try:
         if refusal := in_use_error(existing.name, existing.configs):
             raise refusal
@@ -449,8 +491,9 @@ async def _grown(
         added = await factory.of_grown(changes.connection, existing, new)
     except AquiferError as error:
         return TopicResult.failed(new.name, error)
-    may_repeat = await known_topics.has_given_id(changes.connection, to_uuid(existing.topic_id))
-    if may_repeat and not is_coordinated(existing.configs):
+    has_given_id = await known_topics.has_given_id(changes.connection, to_uuid(existing.topic_id))
+    if has_given_id and not is_coordinated(existing.configs):
+        # An erased topic may have had this id, and its leader epochs must not occur again.
         added = await known_topics.above_deleted(changes.connection, added)
     if not validate_only:
         await _insert_added(changes, existing, added)
@@ -461,6 +504,7 @@ async def _grown(
 async def _insert_added(
     changes: ClusterTransaction, existing: TopicInfo, added: Sequence[PartitionInfo]
 ) -> None:
+    """Stores the partitions added to a topic, and starts their logs in the journal if it is coordinated."""
     topic_id = to_uuid(existing.topic_id)
     await insert_partitions(changes.connection, [(topic_id, partition) for partition in added])
     if is_coordinated(existing.configs):
@@ -469,8 +513,10 @@ async def _insert_added(
 
 
 async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicInfo | None:
-    """Returns the topic with the requested name and id, if its expiration is still paused and its
-    replicas fit the request.
+    """Returns the topic that a rebuild has restored under the requested name and id, or None.
+
+    Such a topic is recognized by its paused expiration. The request must have no assignments, and
+    its replication factor must fit the topic.
     """
     if new.topic_id is None or new.assignments:
         return None
@@ -488,55 +534,60 @@ async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicIn
 
 
 async def _initial_configs(connection: AsyncConnection, new: NewTopic) -> dict[str, str]:
-    """Returns a new topic's configs, with expiration paused if its existing segments would fall under a default.
+    """Returns a new topic's configs, with expiration paused if a default could delete its segments.
 
-    The default in question is the retention time or, for compacted segments, the cleanup policy.
+    A topic with a given id may have remote segments already. They are at risk if the request does
+    not set `retention.ms`, or if they are compacted and it does not set `cleanup.policy`.
     """
     if new.topic_id is None:
         return dict(new.configs)
-    at_risk = []
+    risk_conditions = []
     if "retention.ms" not in new.configs:
-        uses_topic = await connection.scalar(STATE_IN_USE)
-        evidence = remote_log_partition if uses_topic else remote_log_segment
-        at_risk = [evidence.c.topic_id == to_uuid(new.topic_id)]
+        uses_metadata_topic = await connection.scalar(STATE_IN_USE)
+        # With the metadata topic, the database knows only the partitions and not their segments.
+        evidence = remote_log_partition if uses_metadata_topic else remote_log_segment
+        risk_conditions = [evidence.c.topic_id == to_uuid(new.topic_id)]
     elif "cleanup.policy" not in new.configs:
         is_compacted = remote_log_segment.c.rewrite["compacted_below"].astext != "0"
-        at_risk = [remote_log_segment.c.topic_id == to_uuid(new.topic_id), is_compacted]
-    if at_risk and await connection.scalar(select(exists().where(*at_risk))):
+        risk_conditions = [remote_log_segment.c.topic_id == to_uuid(new.topic_id), is_compacted]
+    if risk_conditions and await connection.scalar(select(exists().where(*risk_conditions))):
         return {EXPIRATION_PAUSED: "true", **new.configs}
     return dict(new.configs)
 
 
 async def insert_topics(changes: ClusterTransaction, topics: Collection[TopicInfo]) -> None:
-    """Stores validated topics."""
+    """Stores validated topics with their partitions.
+
+    Coordinated topics also get logs in the journal, unless a link is still copying them.
+    """
     if not topics:
         return
     by_id = {to_uuid(topic.topic_id): topic for topic in topics}
     rows = [
         {
             "topic_id": topic_id,
-            "name": made.name,
-            "collision_name": collision_name(made.name),
-            "configs": dict(made.configs),
+            "name": info.name,
+            "collision_name": collision_name(info.name),
+            "configs": dict(info.configs),
         }
-        for topic_id, made in by_id.items()
+        for topic_id, info in by_id.items()
     ]
     await changes.connection.execute(insert(topic), rows)
     await insert_partitions(
         changes.connection,
         [
             (topic_id, partition)
-            for topic_id, made in by_id.items()
-            for partition in made.partitions
+            for topic_id, info in by_id.items()
+            for partition in info.partitions
         ],
     )
     await start_logs(
         changes.connection,
         [
             (topic_id, partition.partition)
-            for topic_id, made in by_id.items()
-            if is_coordinated(made.configs) and not is_being_copied(made.configs)
-            for partition in made.partitions
+            for topic_id, info in by_id.items()
+            if is_coordinated(info.configs) and not is_being_copied(info.configs)
+            for partition in info.partitions
         ],
     )
     changes.topic_ids.update(by_id)

@@ -29,8 +29,11 @@ WHERE (step ->> 4)::bigint > {DATABASE_NOW_MS}
 
 
 class BrokerTrashRules:
-    """The policy's rules. Settings that make deletions final reach brokers only once the earlier
-    deletions of those topics are tiered.
+    """The trash rules that brokers are sent.
+
+    These are the policy's rules, with one exception. While the trash *owes* records (deleted ones
+    that are in their grace period and not tiered yet) of a topic whose deletions the policy now
+    makes final, brokers are told that every topic has a trash. They then still tier those records.
     """
 
     def __init__(self, database: Database, policy: TrashPolicy, clock: Clock) -> None:
@@ -38,26 +41,32 @@ class BrokerTrashRules:
         self._policy = policy
         self._clock = clock
         self._is_owing = True
-        self._read_s = -math.inf
+        self._checked_s = -math.inf
         self._version = 0
 
     def rules(self) -> TrashRules:
-        """Returns the rules. Brokers only ask whether a grace period is above 0."""
+        """Returns the rules for brokers, which only ask whether a grace period is above 0."""
         rules = self._policy.rules()
         return TrashRules(grace_ms=max(rules.grace_ms, 1)) if self._is_owing else rules
 
     async def refresh(self, version: int) -> None:
-        """Looks whether such deletions are left. Once none is, only a restart or a rebuild can bring more."""
-        if abs(version - self._version) > _REBUILD_JUMP:
-            self._is_owing, self._read_s = True, -math.inf
+        """Checks, at most every `_INTERVAL_S`, whether the trash still owes records that the policy would drop.
+
+        `version` is the cluster's version. Once nothing is owed, only a restart or a rebuild can
+        change that, so the checks end.
+        """
+        may_be_rebuilt = abs(version - self._version) > _REBUILD_JUMP
+        if may_be_rebuilt:
+            self._is_owing, self._checked_s = True, -math.inf
         self._version = version
-        if not self._is_owing or self._clock.monotonic_s() < self._read_s + _INTERVAL_S:
+        if not self._is_owing or self._clock.monotonic_s() < self._checked_s + _INTERVAL_S:
             return
         rules = self._policy.rules()
-        if rules.grace_ms and not rules.final_topics:
+        every_topic_has_trash = rules.grace_ms and not rules.final_topics
+        if every_topic_has_trash:
             self._is_owing = False
             return
         async with self._database.deadline(statements=1):
             rows = await self._database.rows(_OWING_UNTIERED, {})
         self._is_owing = any(not rules.grace_ms_of(row.topic, {}) for row in rows)
-        self._read_s = self._clock.monotonic_s()
+        self._checked_s = self._clock.monotonic_s()

@@ -1,4 +1,8 @@
-"""Reads what has changed between two versions of the cluster."""
+"""Reads what has changed between two versions of the cluster (a *delta*).
+
+The table `cluster_change` names what each version changed, and the present state of those things is
+read from their own tables.
+"""
 
 import uuid
 from collections import defaultdict
@@ -40,9 +44,13 @@ CLUSTER_HEAD: Final = Query(ClusterHead, select(*cluster.c[ClusterHead._fields])
 async def load_delta(
     connection: AsyncConnection, after: int, head: ClusterHead, *, accepts_partial: bool
 ) -> ClusterUpdate | None:
-    """Returns the sum of the changes since a version, up to that of `head`.
+    """Returns one update with all changes after version `after`, up to the version of `head`.
 
-    Returns None if they were pruned or are too many or, without `accepts_partial`, remove a broker.
+    With `accepts_partial`, the update may have single partitions instead of whole topics, and may
+    remove brokers.
+
+    Returns None if the watcher needs a snapshot instead: the changes were pruned, are too many, or
+    remove a broker without `accepts_partial`.
     """
     if not 0 < after < head.version <= after + _MAX_VERSIONS:
         return None
@@ -58,24 +66,28 @@ async def load_delta(
     removed = sorted(broker_ids - {present.broker_id for present in brokers})
     if removed and not accepts_partial:
         return None
-    whole: set[uuid.UUID] = set()
-    numbers: defaultdict[uuid.UUID, set[int]] = defaultdict(set)
+    whole_topic_ids: set[uuid.UUID] = set()
+    partitions_by_topic: defaultdict[uuid.UUID, set[int]] = defaultdict(set)
     slices = TimeSlices()
     for row in logged:
         # A change of whole topics logs no partitions.
-        named = (row.partitions or {}) if accepts_partial else {}
+        logged_partitions = (row.partitions or {}) if accepts_partial else {}
         for topic_id in row.topic_ids:
-            if topic_id.hex in named:
-                numbers[topic_id].update(named[topic_id.hex])
+            if topic_id.hex in logged_partitions:
+                partitions_by_topic[topic_id].update(logged_partitions[topic_id.hex])
             else:
-                whole.add(topic_id)
+                whole_topic_ids.add(topic_id)
         await slices.pause()
     deleted = {topic_id for row in logged for topic_id in row.deleted_topic_ids}
-    changed = whole | numbers.keys() | deleted
-    topics = await load_hosted_topics(connection, whole, changed) if changed else ()
-    partial = numbers.keys() - whole - {to_uuid(each.topic_id) for each in topics}
+    changed = whole_topic_ids | partitions_by_topic.keys() | deleted
+    # The topics that changed as a whole, and any other changed topic that is hidden in the trash.
+    topics = await load_hosted_topics(connection, whole_topic_ids, changed) if changed else ()
+    partial_topic_ids = (
+        partitions_by_topic.keys() - whole_topic_ids - {to_uuid(each.topic_id) for each in topics}
+    )
     partitions = await load_named_partitions(
-        connection, {topic_id: numbers[topic_id] for topic_id in sorted(partial)}
+        connection,
+        {topic_id: partitions_by_topic[topic_id] for topic_id in sorted(partial_topic_ids)},
     )
     configs: dict[str, dict[str, str]] = {name: {} for row in logged for name in row.broker_configs}
     if configs:
