@@ -1,4 +1,7 @@
-"""The store binding, and queries across all partitions."""
+"""Stores the store binding, and answers queries across all remote partitions.
+
+The *binding* is the id and location of the object store that the database's metadata describes.
+"""
 
 import hashlib
 import uuid
@@ -246,11 +249,16 @@ class SqlRemoteStore:
         return _binding(rows[0]) if rows else None
 
     async def new_store_id(self, location: str) -> tuple[StoreBinding | None, str]:
+        """Returns the present binding, if any, and the id for a new store at `location`.
+
+        Every caller gets the same id until the binding changes.
+        """
         row = await self._read_cluster(_ID_SEED)
         digest = hashlib.sha256(f"{row.cluster_id} {row.revision} {location}".encode())
         return _binding(row.binding) if row.binding else None, str(KafkaUuid(digest.digest()[:16]))
 
     async def owner(self, topic_id: KafkaUuid | None) -> OwnerState:
+        """Describes the cluster that this database belongs to, and says whether it has the given topic."""
         row = await self._read_cluster(_OWNER, topic_id=to_uuid(topic_id or KafkaUuid.ZERO))
         return OwnerState(
             cluster_id=row.cluster_id,
@@ -270,6 +278,12 @@ class SqlRemoteStore:
         return row.cluster_id, row.names
 
     async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
+        """Stores `binding` if the database has no binding yet, or has `expected` or `binding` itself.
+
+        Raises:
+            InvalidRequestError: The location has an unknown scheme.
+            ConcurrentUpdateError: The database has another binding.
+        """
         if not binding.location.startswith(("s3://", "gs://", "az://", "file:///")):
             raise InvalidRequestError(
                 f"invalid store location {binding.location!r}; use s3://BUCKET/PREFIX, "
@@ -294,6 +308,10 @@ class SqlRemoteStore:
     async def stalled_deletions(
         self, min_age_ms: int
     ) -> AsyncIterator[list[RemoteLogSegmentMetadata]]:
+        """Yields pages of the segments whose deletion has been unfinished for `min_age_ms`.
+
+        Only deletions for which no manager is responsible are included.
+        """
         before_ms, after = self._clock.now_ms() - min_age_ms, uuid.UUID(int=0)
         while rows := await self._read(_STALLED, before_ms=before_ms, after=after):
             yield _segments(rows)
@@ -304,7 +322,10 @@ class SqlRemoteStore:
         return [(_partition(row.partition), row.has_segments) for row in rows]
 
     async def usage(self, topic: str) -> AsyncIterator[list[RemoteUsage]]:
-        """Reads each page in a statement of its own, so that none reads all segments."""
+        """Yields pages of each partition's remote usage, for the topics of this name, or for all if it is empty.
+
+        Each page is a statement of its own, so that no statement reads all segments.
+        """
         values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
         while rows := await self._database.fetch(_USAGE, values):
             yield rows

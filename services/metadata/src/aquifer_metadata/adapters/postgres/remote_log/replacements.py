@@ -1,4 +1,9 @@
-"""`SegmentReplacement` on PostgreSQL."""
+"""Replaces remote segments with their rewrite, in PostgreSQL.
+
+A replacement has *inputs*, the existing segments, and one *output*. It begins by adding the output
+as a started copy with the partition's next *generation*, and is committed after the upload. Only
+the replacement with the partition's latest generation can be committed.
+"""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -76,6 +81,10 @@ class SqlReplacements:
         )
 
     async def begin_replacement(self, replacement: Replacement) -> int:
+        """Adds the output as a started copy, and returns the generation with which it must be uploaded.
+
+        A repeated call returns the same generation.
+        """
         output, origin = replacement.output, self._origin(replacement, "rewrite started")
         lifecycle.check_new_segment(output)
 
@@ -96,6 +105,11 @@ class SqlReplacements:
         return generation
 
     async def commit_replacement(self, replacement: Replacement, *, keep_inputs_ms: int) -> None:
+        """Finishes the output, and starts the deletion of the inputs. Idempotent.
+
+        Retention leaves the inputs' objects for `keep_inputs_ms`, for readers that have already
+        looked them up.
+        """
         output = replacement.output
         origin = self._origin(replacement, "compacted" if replacement.compacts else "rewritten")
 
@@ -105,23 +119,24 @@ class SqlReplacements:
             partition = await _take(connection, replacement)
             begun = await write_steps.find_segment(connection, output.segment_id)
             if begun is not None and begun.state is _FINISHED:
-                return  # by a repetition that had the lock first
+                return  # A repetition of this call had the lock first, and has finished it.
             if begun is None or begun.state is not _STARTED:
                 raise _lost(replacement, "it has been rolled back")
             if begun.generation != partition.generation:
                 raise _lost(replacement, "another replacement has begun since")
             await _check(connection, replace(replacement, output=begun))
-            done = replace(begun, state=_FINISHED, custom_metadata=output.custom_metadata)
+            finished = replace(begun, state=_FINISHED, custom_metadata=output.custom_metadata)
             change = {"from_state": int(_STARTED), "version": partition.version}
             await write_steps.apply_update(
-                connection, _STARTED, _FINISHED, {**segment_values(done), **origin, **change}
+                connection, _STARTED, _FINISHED, {**segment_values(finished), **origin, **change}
             )
-            await write_steps.retire_replaced(connection, done, origin, keep_ms=keep_inputs_ms)
+            await write_steps.retire_replaced(connection, finished, origin, keep_ms=keep_inputs_ms)
 
         await self._database.write(work)
         self._signal.changed(partition_signal(output.topic_id_partition))
 
     def _origin(self, replacement: Replacement, reason: str) -> Mapping[str, Any]:
+        """Returns the parameters that the segment history records about a change: who, when and why."""
         return {
             "writer_leader_epoch": replacement.leader_epoch,
             "trace_id": self._trace_id(),
@@ -133,12 +148,14 @@ class SqlReplacements:
 async def _take(
     connection: AsyncConnection, replacement: Replacement
 ) -> statements.LockedPartition:
+    """Locks the topic and then the partition, fences older leaders, and returns the partition's row."""
     tip = replacement.output.topic_id_partition
     await connection.execute(_LOCK_TOPIC, partition_key(tip).values)
     return await write_steps.take_partition(connection, tip, replacement.leader_epoch)
 
 
 async def _check(connection: AsyncConnection, replacement: Replacement) -> None:
+    """Raises unless the inputs are still the segments that the output overlaps, and there is no obstacle."""
     output, tip = replacement.output, replacement.output.topic_id_partition
     check_inputs(
         output, replacement.input_ids, await write_steps.find_overlapping(connection, output)
@@ -151,6 +168,11 @@ async def _check(connection: AsyncConnection, replacement: Replacement) -> None:
 
 
 async def _obstacle(connection: AsyncConnection, tip: TopicIdPartition, compacts: bool) -> str:
+    """Returns why a partition's segments cannot be replaced at present, or an empty string if they can.
+
+    `compacts` says that the replacement removes records. That also needs a compacted topic, and a
+    log without a gap that has not been accepted.
+    """
     row = (await connection.execute(_CONDITIONS, partition_key(tip).values)).one_or_none()
     # Apache Kafka's topics have no row.
     if row is None or row.is_deleted or not is_true(row.configs, DISKLESS_ENABLE):

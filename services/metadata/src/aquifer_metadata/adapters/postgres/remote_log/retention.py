@@ -1,8 +1,12 @@
 """Plans remote retention in SQL, following Kafka's RLMExpirationTask.
 
-The result equals `aquifer_core.remote_log.retention.plan_retention`, as a property test checks. Only the
-selected segments leave the database. For a large partition, one paged pass sums the sizes, and a
-second finds the expired segments, oldest first.
+The result equals that of `aquifer_core.remote_log.retention.plan_retention`, as a property test
+checks. Only the *candidates*, which are the segments to delete, leave the database. Their *class*
+is the order in which they are selected: expired segments, those outside the lineage, abandoned
+copies, and last the `UNFINISHED` deletions.
+
+A large partition takes two paged passes. The *survey* sums the sizes, and the *expiry* scan then
+finds the expired segments, oldest first.
 """
 
 import uuid
@@ -54,7 +58,13 @@ class RetentionSizes:
 
 @dataclass(slots=True, kw_only=True)
 class _Survey:
-    """Total size of the pages so far, and their segments that expire regardless of size."""
+    """The state of the first pass, which sums the sizes and finds the deletions that do not depend on them.
+
+    Attributes:
+        after: The highest start offset so far, after which the next page begins.
+        covered_until: The highest end offset so far of the segments that fit the leader's epochs.
+        chosen: The candidates so far.
+    """
 
     after: int = _NO_OFFSET
     covered_until: int = _NO_OFFSET
@@ -63,8 +73,8 @@ class _Survey:
     chosen: _Candidates
 
     def add_page(self, rows: Sequence[SurveyRow], size: int) -> None:
-        """Consumes a page of at least `size` segments unless it is the last."""
-        totals = rows[0]
+        """Adds the result of one page. A page with fewer than `size` segments is the last."""
+        totals = rows[0]  # Every row repeats the page's totals.
         self.remote_bytes += totals.remote_bytes
         self.after = _max_offset(self.after, totals.last_start)
         self.covered_until = _max_offset(self.covered_until, totals.covered_until)
@@ -82,7 +92,17 @@ class _Survey:
 
 @dataclass(slots=True, kw_only=True)
 class _Expiry:
-    """State of the scan from the oldest segment to the first retained one."""
+    """The state of the second pass, which scans from the oldest segment to the first that is retained.
+
+    Attributes:
+        total_bytes: The size of the remote log, from the survey.
+        after: The highest start offset so far, after which the next page begins.
+        covered_until: The highest end offset so far of the segments that fit the leader's epochs.
+        chosen_until: The highest end offset of the segments that the scan has considered.
+        freed_bytes: By how much the deletion of those segments would shrink the log.
+        moved_to: The log start offset after the expired segments so far.
+        chosen: The candidates so far.
+    """
 
     total_bytes: int
     after: int = _NO_OFFSET
@@ -94,8 +114,8 @@ class _Expiry:
     chosen: _Candidates
 
     def add_page(self, rows: Sequence[ExpiryRow], size: int) -> None:
-        """Consumes a page of at least `size` segments unless it is the last."""
-        totals = rows[0]
+        """Adds the result of one page. The scan ends at a retained segment, or a page shorter than `size`."""
+        totals = rows[0]  # Every row repeats the page's totals.
         self.moved_to = _max_offset(self.moved_to, totals.moved_to)
         self.after = _max_offset(self.after, totals.last_start)
         self.covered_until = _max_offset(self.covered_until, totals.covered_until)
@@ -126,7 +146,10 @@ class _Ranked(NamedTuple):
 
 @dataclass(slots=True)
 class _Candidates:
-    """The first candidates, ordered by class and then offset; unfinished deletions by last attempt."""
+    """The first `max_candidates` candidates, ordered by class and then by offset.
+
+    Unfinished deletions are ordered by the time of their last attempt instead.
+    """
 
     tip: TopicIdPartition
     max_candidates: int
@@ -135,6 +158,7 @@ class _Candidates:
     def add(self, rows: Sequence[SurveyRow | ExpiryRow | PlanRow]) -> None:
         """Adds a page's candidates. Pages must arrive in order."""
         self.found += (_ranked(self.tip, row.candidate) for row in rows if row.candidate)
+        # The sort is stable, so candidates that tie stay in the order of their offsets.
         self.found.sort(key=lambda ranked: (ranked.candidate_class, ranked.tried_ms))
         del self.found[self.max_candidates :]
 
@@ -144,7 +168,7 @@ class _Candidates:
 
     @property
     def last_class(self) -> int:
-        """The last class still needed from later pages."""
+        """The highest class of which a later page could still add a candidate."""
         if len(self.found) < self.max_candidates or self.found[-1].candidate_class == UNFINISHED:
             return UNFINISHED
         return self.found[-1].candidate_class - 1
@@ -166,40 +190,45 @@ class RemoteLogRetention:
     ) -> RetentionPlan:
         """Returns the segments that retention would delete now; of a large backlog, only the first ones."""
         values = plan_values(tip, lineage, policy, now_ms, self._sizes)
+        # One statement plans a small partition. Every row repeats the totals.
         rows = await self._database.fetch(PLAN, values)
-        remote_bytes, moved_to = rows[0].remote_bytes, rows[0].moved_to
+        remote_bytes, new_start = rows[0].remote_bytes, rows[0].moved_to
         chosen = _Candidates(tip, self._sizes.candidates)
         chosen.add(rows)
-        if rows[0].segments >= self._sizes.whole:
-            chosen, remote_bytes, moved_to = await self._database.snapshot(
+        needs_pages = rows[0].segments >= self._sizes.whole
+        if needs_pages:
+            chosen, remote_bytes, new_start = await self._database.snapshot(
                 lambda connection: self._pages(connection, tip, values)
             )
-        moves = moved_to is not None and moved_to > policy.log_start_offset
+        raises_log_start = new_start is not None and new_start > policy.log_start_offset
         return RetentionPlan(
             candidates=chosen.candidates,
-            new_log_start_offset=moved_to if moves else None,
+            new_log_start_offset=new_start if raises_log_start else None,
             remote_bytes=remote_bytes,
         )
 
     async def _pages(
         self, connection: AsyncConnection, tip: TopicIdPartition, values: Mapping[str, Any]
     ) -> tuple[_Candidates, int, int]:
-        """Candidates, total size and new log start, from one snapshot so that the sizes are consistent."""
+        """Plans a large partition in pages, and returns the candidates, the total size and the new log start.
+
+        Both passes read one snapshot, so that the sizes are consistent.
+        """
         await connection.begin()
         chosen = _Candidates(tip, self._sizes.candidates)
         survey = _Survey(chosen=chosen)
-        page = {**values, "page_size": self._sizes.page}
+        parameters = {**values, "page_size": self._sizes.page}
         while not survey.ended:
-            surveyed = await SURVEY.rows(connection, {**page, **survey.parameters()})
+            surveyed = await SURVEY.rows(connection, {**parameters, **survey.parameters()})
             survey.add_page(surveyed, self._sizes.page)
-        # The total size is known only now.
+        # Retention by size needs the total size, which is known only after the whole survey.
         expiry = _Expiry(total_bytes=survey.remote_bytes, chosen=chosen)
-        step = self._sizes.first_step
+        page_size = self._sizes.first_step
         while not expiry.ended:
-            page = {**values, "page_size": step}
-            scanned = await EXPIRY.rows(connection, {**page, **expiry.parameters()})
-            expiry.add_page(scanned, step)
-            step = min(self._sizes.page, step * _EXPIRY_GROWTH)
+            parameters = {**values, "page_size": page_size}
+            scanned = await EXPIRY.rows(connection, {**parameters, **expiry.parameters()})
+            expiry.add_page(scanned, page_size)
+            page_size = min(self._sizes.page, page_size * _EXPIRY_GROWTH)
         return chosen, survey.remote_bytes, expiry.moved_to
 
 
@@ -222,14 +251,15 @@ def plan_values(
     now_ms: int,
     sizes: RetentionSizes = RetentionSizes(),
 ) -> Mapping[str, Any]:
-    """Parameters of the statements, for the first page."""
-    filtered = build_filtered_leader_epoch_map(lineage)
+    """Returns the parameters of the retention statements, for a partition's first page."""
+    nonempty_epochs = build_filtered_leader_epoch_map(lineage)
     return partition_key(tip).values | {
-        "lineage_epochs": list(filtered),
-        "lineage_starts": list(filtered.values()),
+        "lineage_epochs": list(nonempty_epochs),
+        "lineage_starts": list(nonempty_epochs.values()),
         "earliest_epoch": min(lineage, default=None),
         "log_start_offset": policy.log_start_offset,
         "log_end_offset": policy.log_end_offset,
+        # With unlimited retention, the cut-off is before every timestamp.
         "cut_off_ms": now_ms - policy.retention_ms if policy.retention_ms >= 0 else -1,
         "retention_bytes": policy.retention_bytes,
         "local_only_bytes": policy.local_only_bytes,

@@ -265,7 +265,16 @@ class PlanRow(NamedTuple):
 
 
 def _statement(parts: tuple[str, ...], results: str, source: str, chosen: str) -> DriverStatement:
-    """Joins `results` from the single row of `source` to each selected segment, in candidate order."""
+    """Builds a statement that returns one row per candidate for deletion, each with the page's totals.
+
+    Without a candidate, it returns one row that has only the totals.
+
+    Args:
+        parts: The common table expressions that evaluate the segments.
+        results: The columns with the totals.
+        source: The relations that have the totals, in one row.
+        chosen: A query for the candidates.
+    """
     return DriverStatement(f"""
 WITH {", ".join((_QUESTION, *parts))},
 chosen AS MATERIALIZED ({chosen} ORDER BY class, tried_ms, number LIMIT %(max_candidates)s)

@@ -1,4 +1,4 @@
-"""Rows of remote log segments <-> domain values."""
+"""Converts between the rows of remote log segments and domain values."""
 
 import json
 import uuid
@@ -136,23 +136,23 @@ def segment_at_event(
     tip: TopicIdPartition, event: SegmentEventRow
 ) -> RemoteLogSegmentMetadata | None:
     """Returns a segment as it was after an event, or None if it has been purged."""
-    if (stored := event.segment) is None:
+    if (last_row := event.segment) is None:
         return None
     row = SegmentRow(
         segment_id=event.segment_id,
-        start_offset=stored["start_offset"],
-        end_offset=stored["end_offset"],
+        start_offset=last_row["start_offset"],
+        end_offset=last_row["end_offset"],
         broker_id=event.broker_id,
-        max_timestamp_ms=stored["max_timestamp_ms"],
+        max_timestamp_ms=last_row["max_timestamp_ms"],
         event_timestamp_ms=event.event_timestamp_ms,
-        segment_size_bytes=stored["segment_size_bytes"],
+        segment_size_bytes=last_row["segment_size_bytes"],
         state=event.to_state,
-        leader_epochs=stored["leader_epochs"],
-        leader_epoch_offsets=stored["leader_epoch_offsets"],
+        leader_epochs=last_row["leader_epochs"],
+        leader_epoch_offsets=last_row["leader_epoch_offsets"],
         custom_metadata=event.custom_metadata,
-        txn_index_empty=stored["txn_index_empty"],
-        # The history has rows from before there were rewrites.
-        rewrite=stored.get("rewrite"),
+        txn_index_empty=last_row["txn_index_empty"],
+        # Old entries of the history have no `rewrite` field.
+        rewrite=last_row.get("rewrite"),
     )
     return segment_from_row(tip, row)
 

@@ -1,4 +1,4 @@
-"""Batched lookups of consecutive segments (see `SegmentRuns`)."""
+"""Looks up *runs*: contiguous finished segments of one leader epoch, from the one that holds an offset."""
 
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
@@ -137,7 +137,13 @@ class RemoteLogRuns:
     async def find(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
+        """Returns the run that starts at `offset`, with enough segments for a read of `max_bytes`.
+
+        The run is empty if no segment of the epoch holds the offset. Raises if the partition's
+        deletion has finished.
+        """
         rows = await self._batcher.answer(RunRequest(tip, leader_epoch, offset, max_bytes))
+        # There is always a row, and every row repeats the partition's columns.
         if rows[0].delete_state == _FORGOTTEN:
             raise partition_gone(tip)
         chain = [

@@ -83,14 +83,18 @@ class RemoteLogSummaries:
     async def of(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
+        """Returns a summary of each partition, or None where nothing has changed.
+
+        Each partition comes with the version of the caller's last summary, or None if it has none.
+        """
         if len(partitions) > MAX_SUMMARIES:
             raise InvalidRequestError(
                 f"{len(partitions)} partitions in one request, at most {MAX_SUMMARIES} are allowed"
             )
         rows = await self._database.fetch(SUMMARIES, summary_values(partitions))
         return [
-            None if row.version == known else _summary(row)
-            for row, (_, known) in zip(rows, partitions, strict=True)
+            None if row.version == known_version else _summary(row)
+            for row, (_, known_version) in zip(rows, partitions, strict=True)
         ]
 
 

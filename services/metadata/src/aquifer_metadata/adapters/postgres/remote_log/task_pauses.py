@@ -1,4 +1,7 @@
-"""Stores task pauses. A topic-wide pause has the zero topic id and partition -1."""
+"""Stores task pauses, which suspend the managers' work on a topic or a partition.
+
+A topic-wide pause has the zero topic id and partition -1.
+"""
 
 import uuid
 from collections.abc import AsyncIterator, Collection
@@ -92,6 +95,10 @@ class SqlTaskPauses:
     async def _change(
         self, statement: Any, targets: Collection[PauseTarget], fields: dict[str, Any]
     ) -> None:
+        """Runs `_PAUSE` or `_RESUME` for the targets, with `fields` as further parameters.
+
+        New pauses are refused if all pauses together would exceed their size limit.
+        """
         if not targets:
             return
         keys = [_key(target) for target in targets]

@@ -1,6 +1,8 @@
-"""Watches many partitions for one caller.
+"""Watches the remote segments of many partitions for one caller.
 
-It keeps a cursor for each, and reads changes only when the caller can take them.
+A watch keeps a *cursor* for each partition, which says how much the caller has received. A
+partition without one is first *loaded*: its existing segments are read page by page. After that,
+its changes are read from the history. Nothing is read until the caller asks for it.
 """
 
 import asyncio
@@ -63,9 +65,11 @@ class _Partition:
 
 
 class _Watch:
-    """Implements `SegmentWatch`.
+    """One caller's set of watched partitions; implements `SegmentWatch`.
 
-    A partition with more to read goes to the end of its queue, so a large one delays no other.
+    Partitions that may have something to read wait in one of two queues: `_loading` until their
+    existing segments are read, and `_changed` after that. A partition with more to read goes to the
+    end of its queue, so a large one delays no other.
     """
 
     def __init__(self, shared: SqlSegmentWatches) -> None:
@@ -111,9 +115,10 @@ class _Watch:
         self._woken.clear()
 
     async def read(self) -> list[PartitionUpdate]:
+        """Reads one batch of changes and one batch of loads, and returns the updates for the caller."""
         if not (self._changed or self._loading):
-            # An empty response says that nothing has changed, and would keep the caller from a
-            # replica that knows better.
+            # This raises if the database is unreachable. An empty response would claim that nothing
+            # has changed, and keep the caller from trying another replica of the service.
             await self._shared.poll.check()
         pages = self._shared.pages
         changes = await self._turn(self._changed, pages.changes)
@@ -124,6 +129,12 @@ class _Watch:
         queue: dict[int, _Partition],
         read: Callable[[Sequence[Asked]], Awaitable[list[PartitionUpdate]]],
     ) -> list[PartitionUpdate]:
+        """Reads the next page of the first partitions in `queue`, and returns the updates that are news.
+
+        `read` may answer for only the first part of the batch; the other partitions keep their
+        places. A partition is queued again if it has more to read or has changed meanwhile, and is
+        removed after an error.
+        """
         batch = list(islice(queue.values(), _MAX_BATCH))
         for partition in batch:
             partition.is_woken = False

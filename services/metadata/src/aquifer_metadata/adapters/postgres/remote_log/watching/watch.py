@@ -1,4 +1,8 @@
-"""Streams changes of a partition's remote segments from the history."""
+"""Streams the changes of a partition's remote segments from the history.
+
+Each change has the next *version* of its partition, and a stream can resume after any version that
+the history still has.
+"""
 
 import asyncio
 from collections import deque
@@ -138,22 +142,29 @@ class RemoteLogWatch:
     async def changes(
         self, tip: TopicIdPartition, from_version: int
     ) -> AsyncIterator[PartitionChange]:
+        """Yields a partition's changes after `from_version`, and then waits for new ones without end.
+
+        From version 0, it begins with the partition's present state instead of its history.
+
+        Raises:
+            OffsetOutOfRangeError: The changes after `from_version` have been pruned.
+        """
         await self._poll.run()
         woken = asyncio.Event()
         self._poll.add(tip, woken, from_version)
         try:
-            until, history_from = await self._versions(tip)
+            current_version, history_from = await self._versions(tip)
             if 0 < from_version < history_from:
                 raise OffsetOutOfRangeError(
                     f"changes of {tip} up to version {history_from} were pruned from the history; watch from 0",
                     metadata={"offset": str(from_version)},
                 )
-            self._poll.has_read(tip, until)
+            self._poll.has_read(tip, current_version)
             if from_version == 0:
-                async for change in self._present(tip, until):
+                async for change in self._present(tip, current_version):
                     yield change
-            version = from_version or until
-            if version >= until:
+            version = from_version or current_version
+            if version >= current_version:
                 await woken.wait()
                 woken.clear()
             events = self._events(tip, version, woken)
@@ -178,23 +189,29 @@ class RemoteLogWatch:
                 woken.clear()
 
     async def _present(self, tip: TopicIdPartition, until: int) -> AsyncIterator[PartitionChange]:
-        """The current state in version order; concurrently changed segments appear with their later version."""
-        waiting = deque(
+        """Yields the partition's present state up to the version `until`, as changes in version order.
+
+        The state is its segments, its log start and the state of its deletion. A segment that
+        changes meanwhile may be left out here, and appears in the history with its later version.
+        """
+        partition_changes = deque(
             _partition_change(row) for row in await self._rows(_PRESENT_STATE, tip, until=until)
         )
-        after = 0
+        last_version = 0
         while True:
             rows = await self._rows(
-                _PRESENT_SEGMENTS, tip, after=after, until=until, page_size=self._page_size
+                _PRESENT_SEGMENTS, tip, after=last_version, until=until, page_size=self._page_size
             )
             for row in rows:
-                after = row.version
-                while waiting and waiting[0].version < after:
-                    yield waiting.popleft()
-                yield PartitionChange(version=after, segment=segment_from_row(tip, row.segment))
+                last_version = row.version
+                while partition_changes and partition_changes[0].version < last_version:
+                    yield partition_changes.popleft()
+                yield PartitionChange(
+                    version=last_version, segment=segment_from_row(tip, row.segment)
+                )
             if len(rows) < self._page_size:
                 break
-        for change in waiting:
+        for change in partition_changes:
             yield change
 
     async def _versions(self, tip: TopicIdPartition) -> tuple[int, int]:
