@@ -1,4 +1,9 @@
-"""Streams cluster changes. Each is read once, for all watchers of this process."""
+"""Streams the cluster's changes to watchers. Each change is read once for all watchers of this process.
+
+A *delta* has the changes since a watcher's version, and a *snapshot* has the whole cluster. The
+*origin* identifies the cluster, the run of the PostgreSQL server and this process's connections to
+it. If the origin changes, the same version may stand for another history.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
@@ -52,14 +57,18 @@ class _KeptDelta(NamedTuple):
 
 
 class _Reads:
-    """Runs reads one after another. A read continues if its caller leaves, and saves the next one most of the work."""
+    """Runs reads one after another.
+
+    A read continues even if its caller is cancelled, because what it caches saves the next read
+    most of the work.
+    """
 
     def __init__(self, database: Database) -> None:
         self._database = database
         self._running: asyncio.Task[Any] | None = None
 
     async def run[T](self, read: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Calls must not overlap."""
+        """Waits for any read whose caller was cancelled, and then runs `read`. Calls must not overlap."""
         if self._running is not None:
             await asyncio.wait([self._running])
         running = self._database.detach(read())
@@ -112,6 +121,11 @@ class SqlClusterWatch:
     async def changes(
         self, from_version: int, *, accepts_partial: bool = False
     ) -> AsyncGenerator[ClusterUpdate]:
+        """Yields every change of the cluster after `from_version`, indefinitely.
+
+        A snapshot comes first if `from_version` is 0 or too old. While nothing changes, an empty
+        update is sent as a heartbeat about every `heartbeat_s`.
+        """
         version = from_version
         last_sent_s = self._clock.monotonic_s()
         with self._signal.subscribe(CLUSTER) as subscription:
@@ -122,9 +136,10 @@ class SqlClusterWatch:
                     last_sent_s = self._clock.monotonic_s()
                     continue
                 poll_s = self._poll_s
-                if self._signal.is_listening:
+                if self._signal.is_listening:  # notifications arrive, so polls can be rarer
                     poll_s = max(poll_s, min(_NOTIFIED_POLL_S, self._heartbeat_s / 2))
-                if self._clock.monotonic_s() - last_sent_s >= self._heartbeat_s - poll_s / 2:
+                silent_s = self._clock.monotonic_s() - last_sent_s
+                if silent_s >= self._heartbeat_s - poll_s / 2:
                     yield ClusterUpdate(version=version, trash=self._trash_rules)
                     last_sent_s = self._clock.monotonic_s()
                 # All watchers poll at the same moments, so that one statement serves them.
@@ -133,22 +148,28 @@ class SqlClusterWatch:
                 )
 
     async def _next(self, position: _Position) -> ClusterUpdate | None:
+        """Returns a delta from a watcher's position, or else a snapshot; None if it is up to date."""
         if await self._versions.answer(None) == position.version:
             return None
         delta = await self._deltas.answer(position) if position.version else None
         return delta or await self._snapshots.answer(None)
 
     async def _read_version(self, watchers: Sequence[None]) -> list[int]:
-        """Also forgets the deltas that are old, or may be of another history than the database's."""
-        # All watchers wait for this read, and the signs of life that they get keep them from starting again.
+        """Reads the cluster's version once for a batch of watchers, and returns it for each.
+
+        It also refreshes the trash rules, and forgets the cached deltas that are old or may belong
+        to another history than the database's.
+        """
+        # This read needs a deadline. All watchers wait for it, and the signs of life that they get
+        # meanwhile keep them from starting again.
         async with self._database.deadline(statements=1):
             rows = await self._database.read(lambda connection: _HEAD.rows(connection, {}))
         version, server = rows[0] if rows else (0, "")
         await self._trash.refresh(version)
         self._trash_rules = self._trash.rules()
         origin = server, self._database.connections_opened
-        is_continued = origin == self._origin and version >= self._version
-        recent = list(self._kept.items())[-_KEPT_DELTAS:] if is_continued else []
+        is_same_history = origin == self._origin and version >= self._version
+        recent = list(self._kept.items())[-_KEPT_DELTAS:] if is_same_history else []
         oldest_s = self._clock.monotonic_s() - _KEPT_S
         self._kept = {position: kept for position, kept in recent if kept.read_s > oldest_s}
         self._version, self._origin = version, origin
@@ -162,6 +183,10 @@ class SqlClusterWatch:
         return [await self._snapshot_reads.run(load)] * len(watchers)
 
     async def _load_deltas(self, positions: Sequence[_Position]) -> list[ClusterUpdate | None]:
+        """Returns the delta for each position, from the cache or the database; None if it needs a snapshot.
+
+        Loaded deltas are cached, unless the origin has changed meanwhile.
+        """
         origin = self._origin
         found = {position: kept.update for position, kept in self._kept.items()}
         missing = set(positions) - found.keys()
@@ -176,7 +201,7 @@ class SqlClusterWatch:
                         connection, version, head, accepts_partial=accepts_partial
                     )
                 ):
-                    loaded[position] = _completed(delta, head, self._trash)
+                    loaded[position] = _with_cluster_values(delta, head, self._trash)
             return loaded
 
         if missing:
@@ -187,6 +212,7 @@ class SqlClusterWatch:
         return [found.get(position) for position in positions]
 
     async def _load_snapshot(self, connection: AsyncConnection) -> ClusterUpdate:
+        """Reads the whole cluster. Returns the previous snapshot object if nothing has changed."""
         head = await CLUSTER_HEAD.one_or_none(connection)
         configs = await connection.execute(select(broker_config))
         loaded = replace(
@@ -198,16 +224,21 @@ class SqlClusterWatch:
             broker_configs={row.name: row.configs for row in configs},
             brokers=await load_brokers(connection),
         )
-        loaded = _completed(loaded, head, self._trash) if head else loaded
-        # The same object is not encoded again.
-        known = self._snapshot
-        if loaded.topics is not known.topics or (loaded, loaded.trash) != (known, known.trash):
+        loaded = _with_cluster_values(loaded, head, self._trash) if head else loaded
+        # Returning the same object saves encoding it again.
+        previous = self._snapshot
+        if loaded.topics is not previous.topics or (loaded, loaded.trash) != (
+            previous,
+            previous.trash,
+        ):
             self._snapshot = loaded
         return self._snapshot
 
 
-def _completed(update: ClusterUpdate, head: ClusterHead, trash: BrokerTrashRules) -> ClusterUpdate:
-    """Adds what every update carries from the row of `cluster`."""
+def _with_cluster_values(
+    update: ClusterUpdate, head: ClusterHead, trash: BrokerTrashRules
+) -> ClusterUpdate:
+    """Returns the update with the WAL epoch and floor, the default configs and the trash rules."""
     return replace(
         update,
         wal_epoch=head.wal_epoch,

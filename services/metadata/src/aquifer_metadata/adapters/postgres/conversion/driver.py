@@ -1,4 +1,9 @@
-"""Moves conversions from phase to phase, and makes their topics coordinated."""
+"""Moves each conversion of a topic from phase to phase, and finally makes the topic coordinated.
+
+Leaders send progress *reports*. A *situation* is the status of one conversion, from which
+`next_phase` decides its next state. A next state of None ends the conversion with the *hand-over*,
+in which the topic's logs begin in the journal.
+"""
 
 import asyncio
 import time
@@ -78,8 +83,15 @@ class ConversionDriver:
             self._signalled_s = time.monotonic()
 
     async def _run(self) -> None:
+        """Deletes obsolete reports, and advances each conversion that can move on.
+
+        After a run that found no work, the database is not queried until a signal comes or
+        `_IDLE_POLL_S` has passed. While a conversion blocks producers, the next run follows
+        quickly.
+        """
         started_s = time.monotonic()
-        if self._idle_since_s > max(self._signalled_s, started_s - _IDLE_POLL_S):
+        is_still_idle = self._idle_since_s > max(self._signalled_s, started_s - _IDLE_POLL_S)
+        if is_still_idle:
             return
         [(is_converting, has_obsolete)] = await self._database.rows(_HAS_WORK)
         self._idle_since_s = -inf if is_converting or has_obsolete else started_s
@@ -104,30 +116,41 @@ class ConversionDriver:
 
 async def _advance(topic_id: KafkaUuid, connection: AsyncConnection) -> Conversion | None:
     """Advances a conversion under the cluster's lock, and returns its new state; None if the conversion has ended."""
-    changes, key = await change_log.begin(connection), to_uuid(topic_id)
-    await connection.execute(_HOLD_REPORTS, {"topic_id": key})
+    changes, topic_uuid = await change_log.begin(connection), to_uuid(topic_id)
+    await connection.execute(_HOLD_REPORTS, {"topic_id": topic_uuid})
     if not (situations := await load_situations(connection, topic_id)):
         return None
-    [now] = situations
-    if (state := next_phase(now)) == now.conversion:
+    [situation] = situations
+    if (state := next_phase(situation)) == situation.conversion:
         return state
-    # Recorded in every phase, so that a rebuild finds it in the hand-over.
-    factor = max(partition.replication_factor for partition in now.topic.partitions)
-    stored = with_factor(now.topic.configs, factor)
-    configs = requested_configs(stored) if state is None else {**stored, CONVERSION: str(state)}
-    await connection.execute(update(topic).where(topic.c.topic_id == key).values(configs=configs))
-    changes.topic_ids.add(key)
+    # The replication factor is recorded in every phase, so that a rebuild finds it in the hand-over.
+    factor = max(partition.replication_factor for partition in situation.topic.partitions)
+    configs_with_factor = with_factor(situation.topic.configs, factor)
+    configs = (
+        requested_configs(configs_with_factor)
+        if state is None
+        else {**configs_with_factor, CONVERSION: str(state)}
+    )
+    await connection.execute(
+        update(topic).where(topic.c.topic_id == topic_uuid).values(configs=configs)
+    )
+    changes.topic_ids.add(topic_uuid)
     chooser = await ShardChooser.read(connection)
-    shards = chooser.choose(len(now.topic.partitions))
+    shards = chooser.choose(len(situation.topic.partitions))
     # Create the shards early, so that coordinators own them before producers have to wait.
     await start_shards(connection, max(shards))
     if state is None:
-        await _hand_over(changes, now.topic, shards)
+        await _hand_over(changes, situation.topic, shards)
     await changes.finish()
     return state
 
 
 async def _hand_over(changes: ClusterTransaction, sealed: TopicInfo, shards: list[int]) -> None:
+    """Makes a sealed topic coordinated.
+
+    Each partition gets a log in the journal that continues from its leader's last report, and a
+    home instead of its replicas. `shards` has the shard of each partition.
+    """
     connection, key = changes.connection, to_uuid(sealed.topic_id)
     numbers = [partition.partition for partition in sealed.partitions]
     await connection.execute(_SEED, {"topic_id": key, "partitions": numbers, "shards": shards})

@@ -25,8 +25,13 @@ SELECT partition FROM remote_log_partition p WHERE topic_id = :topic_id AND EXIS
 async def admit_conversion(
     connection: AsyncConnection, name: str, *, before: Mapping[str, str], after: Mapping[str, str]
 ) -> None:
-    """Raises `InvalidConfigurationError` if a change begins a conversion that cannot work, or
-    cancels one at the cost of records.
+    """Checks a change of a topic's configs that begins or cancels its conversion.
+
+    Cancelling the conversion of a compacted topic deletes its remote segments, so the brokers'
+    disks must have those records.
+
+    Raises:
+        InvalidConfigurationError: The conversion cannot work, or cancelling it would lose records.
     """
     if conversion_of(after) and not conversion_of(before):
         [info] = await load_topics(connection, topic.c.name == name)
@@ -34,6 +39,6 @@ async def admit_conversion(
         await require_coordinator(connection)
     elif is_converting_compacted(before) and not conversion_of(after):
         [info] = await load_topics(connection, topic.c.name == name)
-        [now] = await load_situations(connection, info.topic_id)
+        [situation] = await load_situations(connection, info.topic_id)
         tiered = await connection.scalars(_TIERED_PARTITIONS, {"topic_id": to_uuid(info.topic_id)})
-        check_copies_redundant(now, set(tiered))
+        check_copies_redundant(situation, set(tiered))

@@ -1,4 +1,8 @@
-"""Stores the leaders' progress reports, and loads the status of conversions."""
+"""Stores leaders' progress reports on the conversion of topics, and loads the status of conversions.
+
+A report also says whether its leader has the whole log on disk. The column `whole_log_epoch` keeps
+that as the leader epoch in which it was true, as `_WAS_PARTIAL`, or as NULL if it is unknown.
+"""
 
 import uuid
 from collections import defaultdict
@@ -80,10 +84,10 @@ async def load_situations(
     connection: AsyncConnection, topic_id: KafkaUuid | None = None
 ) -> list[ConversionStatus]:
     """Returns the status of one topic's conversion or of all, sorted by topic name."""
-    chosen = () if topic_id is None else (topic.c.topic_id == to_uuid(topic_id),)
-    if not (topics := await load_topics(connection, IS_CONVERTING, *chosen)):
+    only_topic = () if topic_id is None else (topic.c.topic_id == to_uuid(topic_id),)
+    if not (topics := await load_topics(connection, IS_CONVERTING, *only_topic)):
         return []
-    cluster = (await connection.execute(_CLUSTER)).one()._asdict()
+    cluster_facts = (await connection.execute(_CLUSTER)).one()._asdict()
     brokers = await load_brokers(connection)
     reports = await _reports(connection, [to_uuid(topic.topic_id) for topic in topics])
     return [
@@ -92,10 +96,10 @@ async def load_situations(
             conversion=conversion,
             brokers=brokers,
             reports=reports[topic.topic_id],
-            transactions=await _transactions(connection, topic.topic_id)
+            transactions=await _count_unfinished_transactions(connection, topic.topic_id)
             if conversion.phase is Phase.DRAINING
             else 0,
-            **cluster,
+            **cluster_facts,
         )
         for topic in topics
         if (conversion := conversion_of(topic.configs))
@@ -105,6 +109,7 @@ async def load_situations(
 async def _reports(
     connection: AsyncConnection, topic_ids: Sequence[uuid.UUID]
 ) -> Mapping[KafkaUuid, Mapping[int, Report]]:
+    """Loads the stored reports of these topics, by topic id and partition number."""
     columns = conversion_report.c["topic_id", "partition", "changed_ms", *_PROGRESS]
     is_whole = conversion_report.c.whole_log_epoch.is_not_distinct_from(columns.leader_epoch)
     query = select(*columns, is_whole.label("has_whole_log")).where(
@@ -119,7 +124,7 @@ async def _reports(
     return reports
 
 
-async def _transactions(connection: AsyncConnection, topic_id: KafkaUuid) -> int:
+async def _count_unfinished_transactions(connection: AsyncConnection, topic_id: KafkaUuid) -> int:
     query = select(func.count()).where(
         transaction_log.c.phase.in_([phase.value for phase in UNFINISHED]),
         transaction_log.c.partitions.contains([[str(topic_id)]]),
@@ -128,6 +133,7 @@ async def _transactions(connection: AsyncConnection, topic_id: KafkaUuid) -> int
 
 
 def _row(report: Report, log: StoredLog | None) -> dict[str, Any]:
+    """Returns the parameters of `_REPORT` for a report and the state of its log, if that was sent."""
     topic_id, partition = split_key(report.key)
     whole_log_epochs = {True: report.leader_epoch, False: _WAS_PARTIAL, None: None}
     return asdict(report) | {

@@ -1,8 +1,11 @@
 """Fences the writes of group and transaction coordinators, one at a time or in batches.
 
+A `Coordination` names the broker epoch and cluster version under which a broker coordinates; a
+write without one is not fenced. A write is refused if that broker has lost its lease, or if any
+broker has registered since that version (see `check_coordinator`).
+
 A write checks its coordinator last, while it holds its row locks. Either a successor wrote first,
-and its registration is visible, or the successor waits and writes afterwards. `check_coordinator`
-has the rule.
+and its registration is visible, or the successor waits and writes afterwards.
 """
 
 import asyncio
@@ -43,6 +46,7 @@ async def check_coordination(
 async def _fenced(
     connection: AsyncConnection, coordinations: Collection[Coordination | None]
 ) -> dict[Coordination | None, AquiferError]:
+    """Returns the error for each of the coordinations that may have been replaced."""
     if not (named := set(filter(None, coordinations))):
         return {}
     [(pairs, newest_epoch)] = await _REGISTRATIONS.rows(connection, {})
@@ -88,9 +92,10 @@ class FencedBatches[W, R]:
         )
 
     async def write(self, write: W, coordination: Coordination | None, *, rows: int = 1) -> R:
-        """Returns once the write is committed.
+        """Returns the result of a write once it is committed, or raises the error that refused it.
 
-        One with many rows gets a transaction of its own, so that it delays no other.
+        `rows` is the number of rows that it changes. A write with many rows gets a transaction of
+        its own, so that it delays no other.
         """
         if rows > _MAX_SHARED_ROWS:
             [result] = await self._commit([(write, coordination)])
@@ -103,23 +108,39 @@ class FencedBatches[W, R]:
     async def _commit(
         self, batch: Sequence[tuple[W, Coordination | None]]
     ) -> list[R | AquiferError]:
+        """Commits a batch, and returns a result or an error for each write.
+
+        If some writes are refused, the transaction is rolled back and tried again without them.
+        """
         results: dict[int, R | AquiferError] = {}
-        while left := {place: each for place, each in enumerate(batch) if place not in results}:
+        while remaining := {
+            index: item for index, item in enumerate(batch) if index not in results
+        }:
             try:
-                results |= await self._database.write(partial(self._attempt, left))
+                results |= await self._database.write(partial(self._attempt, remaining))
             except _RefusedError as refused:
                 results |= refused.errors
-        return [results[place] for place in range(len(batch))]
+        return [results[index] for index in range(len(batch))]
 
     async def _attempt(
         self, batch: Mapping[int, tuple[W, Coordination | None]], connection: AsyncConnection
     ) -> dict[int, R | AquiferError]:
+        """Makes the writes, and returns their results by position in the batch.
+
+        Raises:
+            _RefusedError: Some writes are fenced or have failed, so the transaction must roll back.
+        """
         writes, coordinations = zip(*batch.values(), strict=True)
         results = dict(zip(batch, await self._store(connection, writes), strict=True))
         fenced = await _fenced(connection, coordinations)
-        # Another write may have failed only because of a fenced one, so those are taken out first.
-        if errors := {place: fenced[by] for place, (_, by) in batch.items() if by in fenced} or {
-            place: result for place, result in results.items() if isinstance(result, AquiferError)
+        # If any write is fenced, only the fenced ones are refused in this attempt, because another
+        # write may have failed only because of them.
+        if errors := {
+            index: fenced[coordination]
+            for index, (_, coordination) in batch.items()
+            if coordination in fenced
+        } or {
+            index: result for index, result in results.items() if isinstance(result, AquiferError)
         }:
             raise _RefusedError(errors)
         return results

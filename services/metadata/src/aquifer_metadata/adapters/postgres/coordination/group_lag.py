@@ -136,7 +136,7 @@ class _TopicLags(NamedTuple):
 
 @dataclass(slots=True)
 class _Caller:
-    """The last result of a broker's gauge, and the topics that have changed since its measurement began."""
+    """A caller's last result by topic, and the topics that have changed since that call began."""
 
     called_s: float
     topics: Mapping[KafkaUuid, _TopicLags] = field(default_factory=dict)
@@ -144,7 +144,12 @@ class _Caller:
 
 
 class SqlGroupLagStore:
-    """Implements `GroupLagStore`. It sums a topic again only if its end offsets, positions or leaders have changed."""
+    """Implements `GroupLagStore`.
+
+    It caches the last result of each *caller* (a broker that asks for one kind of lag with one
+    limit), and sums a topic again only if its end offsets, positions or leaders have changed. It
+    learns of changes in the database from *change marks*, which it reads from a cursor on.
+    """
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -155,6 +160,7 @@ class SqlGroupLagStore:
     async def consumed_topics(
         self, kind: LagKind, topic_ids: Sequence[KafkaUuid]
     ) -> list[KafkaUuid]:
+        """Returns the topics among `topic_ids` in which some group has a position."""
         values = {"topic_ids": list(map(to_uuid, topic_ids))}
 
         async def work(connection: AsyncConnection) -> list[KafkaUuid]:
@@ -166,18 +172,23 @@ class SqlGroupLagStore:
     async def summarize(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
     ) -> LagSummary:
+        """Returns the `limit` largest group lags in the partitions of `ends` that the broker leads.
+
+        `ends` has the log end offsets by topic and partition. Only the topics that have changed
+        since the caller's last call are queried.
+        """
         if not ends:
             return LagSummary()
         async with self._turn:
             await self._database.snapshot(self._note_changes)
-            before = self._callers.get((kind, broker_id, limit)) or _Caller(0)
-            caller = self._callers[kind, broker_id, limit] = _Caller(time.monotonic())
+            last_call = self._callers.get((kind, broker_id, limit)) or _Caller(0)
+            this_call = self._callers[kind, broker_id, limit] = _Caller(time.monotonic())
         topics, outdated = {}, {}
         for topic_id, offsets in ends.items():
             digest = hashlib.sha256(repr(offsets).encode()).digest()
-            known = before.topics.get(topic_id)
-            if known and known.ends == digest and topic_id not in before.changed:
-                topics[topic_id] = known
+            cached = last_call.topics.get(topic_id)
+            if cached and cached.ends == digest and topic_id not in last_call.changed:
+                topics[topic_id] = cached
             else:
                 topics[topic_id], outdated[topic_id] = _TopicLags(digest), offsets
         largest = defaultdict[KafkaUuid, list[GroupLag]](list)
@@ -188,11 +199,15 @@ class SqlGroupLagStore:
                 topics[topic_id] = _TopicLags(
                     topics[topic_id].ends, largest[topic_id], row.total_count, int(row.total_lag)
                 )
-        caller.topics = topics
+        this_call.topics = topics
         return _summary(topics.values(), limit)
 
     async def _note_changes(self, connection: AsyncConnection) -> None:
-        """Tells every caller what has changed. The marks are read once for all of them."""
+        """Reads the new change marks once, and adds the changed topics to every cached caller.
+
+        Callers that have been idle for long are forgotten. All are forgotten if the marks cannot
+        tell what has changed.
+        """
         cursor, marks = await changes_since(connection, self._cursor, _SUBJECTS)
         if marks is None:
             self._cursor, self._callers = cursor, {}
@@ -212,6 +227,7 @@ class SqlGroupLagStore:
     async def _sum(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
     ) -> Sequence[_LagRow]:
+        """Queries the `limit` largest group lags of each topic in `ends`, with each topic's totals."""
         values = {
             "topic_ids": [to_uuid(topic_id) for topic_id, offsets in ends.items() for _ in offsets],
             "partitions": [number for offsets in ends.values() for number in offsets],
@@ -228,11 +244,13 @@ class SqlGroupLagStore:
 
 
 def _summary(topics: Collection[_TopicLags], limit: int) -> LagSummary:
+    """Returns the `limit` largest lags of all topics, and the sum of the others if there are any."""
     lags = (entry for topic in topics for entry in topic.largest)
     largest = tuple(
         heapq.nsmallest(limit, lags, lambda entry: (-entry.lag, entry.group_id, entry.topic_id.raw))
     )
-    if sum(topic.total_count for topic in topics) == len(largest):
+    lists_all_lags = sum(topic.total_count for topic in topics) == len(largest)
+    if lists_all_lags:
         return LagSummary(largest=largest)
     total_lag = sum(topic.total_lag for topic in topics)
     return LagSummary(largest=largest, other_lag=total_lag - sum(entry.lag for entry in largest))

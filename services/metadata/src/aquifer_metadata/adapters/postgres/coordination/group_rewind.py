@@ -1,6 +1,8 @@
-"""Moves groups back when a log resumes below their positions.
+"""Moves groups back when a log that has lost records resumes below their positions.
 
-Otherwise they would skip the new records that take the offsets of lost ones.
+Otherwise the groups would skip the new records that take the offsets of the lost ones. A
+partition's column `resumed_at` remembers its latest rewinds, as pairs of the leader epoch and the
+offset at which the log resumed.
 """
 
 from collections.abc import Iterable, Sequence
@@ -107,7 +109,7 @@ async def rewind_groups(connection: AsyncConnection, logs: Sequence[ResumedLog])
 
 
 async def rewind_saved_groups(connection: AsyncConnection, logs: Sequence[ResumedLog]) -> None:
-    """Does the same only for the positions that the trash has saved."""
+    """Lowers only the positions that the trash has saved for deleted topics to where the logs resume."""
     await connection.execute(text(_IN_TRASH), as_columns(logs))
 
 
@@ -120,12 +122,16 @@ def as_columns(logs: Sequence[ResumedLog]) -> dict[str, object]:
 def without_lost_records(
     committed: GroupOffset, resumed_at: Iterable[Sequence[int]]
 ) -> GroupOffset:
-    """Lowers an offset that was committed after a rewind for records from before it.
+    """Returns a committed offset, lowered to where the log resumed if it refers to lost records.
 
-    Only the leader epoch distinguishes it from progress in the new records, so an offset without an epoch is kept.
+    A consumer can commit after a rewind for records that it read before. Only the offset's leader
+    epoch distinguishes that from progress in the new records, so an offset without an epoch is
+    kept. `resumed_at` has the leader epoch and the offset of each rewind.
     """
-    later = (offset for epoch, offset in resumed_at if 0 <= committed.leader_epoch < epoch)
-    bound = min(later, default=committed.offset)
+    later_resume_offsets = (
+        offset for epoch, offset in resumed_at if 0 <= committed.leader_epoch < epoch
+    )
+    bound = min(later_resume_offsets, default=committed.offset)
     if bound >= committed.offset:
         return committed
     return replace(committed, offset=bound, leader_epoch=-1)

@@ -1,4 +1,10 @@
-"""Membership of groups, and delivery state of share partitions."""
+"""Stores the membership of groups, and the delivery state of share partitions.
+
+A group is a versioned document; version 0 means that it does not exist. A *share partition* is one
+partition as one share group reads it. Its leader *claims* it with a `token`, and numbers its writes
+with a `sequence`. A row with a start offset of -1 and no claim has no delivery state. It only
+records that the partition existed when the group began to read the topic.
+"""
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple
@@ -77,6 +83,7 @@ class SqlGroupStateStore:
     async def group_ids(
         self, after: str = "", limit: int | None = None, sharing: KafkaUuid | None = None
     ) -> list[str]:
+        """Returns a page of group ids in order. With `sharing`, only groups with share state in that topic."""
         group_id = _SHARE.group_id if sharing else group_state.c.group_id
         query = select(group_id).order_by(group_id).limit(limit)
         if sharing:
@@ -93,6 +100,10 @@ class SqlGroupStateStore:
     async def put(
         self, group_id: str, group: StoredGroup, expected_version: int, coordination: Coordination
     ) -> None:
+        """Replaces a group that is at `expected_version`. Idempotent.
+
+        A `group` of version 0 deletes the stored group and its share state.
+        """
         put = _Put(group_id, group, expected_version)
         if group.version:
             await self._puts.write(put, coordination)
@@ -110,6 +121,7 @@ class SqlGroupStateStore:
     async def shares(
         self, group_id: str, after: ShareState | None = None, limit: int | None = None
     ) -> list[ShareState]:
+        """Returns a page of a group's share states, sorted by topic id and partition."""
         key = (_SHARE.topic_id, _SHARE.partition)
         query = select(share_state).where(_SHARE.group_id == group_id, _IS_USED)
         query = query.order_by(*key).limit(limit)
@@ -120,24 +132,32 @@ class SqlGroupStateStore:
     async def reset_shares(
         self, group_id: str, states: Sequence[ShareState], coordination: Coordination
     ) -> None:
+        """Replaces share states, and ends the claims on them. A start offset of -1 deletes a state.
+
+        If that leaves a topic without any state, all the group's rows for the topic are deleted.
+        """
         rows = [_key(group_id, state) | _values(state) for state in states]
         is_group = _SHARE.group_id == group_id
         used_topics = select(_SHARE.topic_id).where(is_group, _IS_USED).correlate(None)
-        unread = {UUID(bytes=state.topic_id.raw) for state in states if state.start_offset < 0}
-        forget = delete(share_state).where(
-            is_group, has_id_of(_SHARE.topic_id, unread), _SHARE.topic_id.not_in(used_topics)
+        cleared_topics = {
+            UUID(bytes=state.topic_id.raw) for state in states if state.start_offset < 0
+        }
+        delete_unused_topics = delete(share_state).where(
+            is_group,
+            has_id_of(_SHARE.topic_id, cleared_topics),
+            _SHARE.topic_id.not_in(used_topics),
         )
         upsert = insert(share_state)
-        replaced = ("start_offset", "ranges", "token", "sequence")
+        replaced_columns = ("start_offset", "ranges", "token", "sequence")
         upsert = upsert.on_conflict_do_update(
-            index_elements=_KEY, set_={name: upsert.excluded[name] for name in replaced}
+            index_elements=_KEY, set_={name: upsert.excluded[name] for name in replaced_columns}
         )
 
         async def work(connection: AsyncConnection) -> None:
             if rows:
                 await connection.execute(upsert, rows)
-            if unread:
-                await connection.execute(forget)
+            if cleared_topics:
+                await connection.execute(delete_unused_topics)
             await check_coordination(connection, coordination)
 
         await self._database.write(work)
@@ -145,11 +165,18 @@ class SqlGroupStateStore:
     async def claim_share(
         self, group_id: str, topic_id: KafkaUuid, partition: int, leader_epoch: int, token: int
     ) -> ShareState:
-        added = ShareState(topic_id=topic_id, partition=partition, start_offset=0)
+        """Makes the holder of `token` the only writer of a share partition, and returns its state.
+
+        A partition that was added after the group first had state for the topic starts at offset 0.
+
+        Raises:
+            ConcurrentUpdateError: The group does not exist, or `leader_epoch` is not current.
+        """
+        state_if_new = ShareState(topic_id=topic_id, partition=partition, start_offset=0)
         group = select(group_state.c.version).where(group_state.c.group_id == group_id)
         claim = (
             insert(share_state)
-            .values(**_key(group_id, added), **_values(added), token=token)
+            .values(**_key(group_id, state_if_new), **_values(state_if_new), token=token)
             .on_conflict_do_update(index_elements=_KEY, set_={"token": token, "sequence": 0})
             .returning(share_state)
         )
@@ -172,6 +199,7 @@ class SqlGroupStateStore:
     async def write_share(
         self, group_id: str, state: ShareState, token: int, sequence: int, *, is_first: bool = False
     ) -> None:
+        """Stores share state, unless the claim of `token` has ended or a higher `sequence` is stored."""
         del is_first  # The servicer waits for the bucket.
         row = _key(group_id, state) | _values(state) | {"token": token, "sequence": sequence}
         if not await self._share_updates.replace(row):
@@ -181,6 +209,11 @@ class SqlGroupStateStore:
 async def _put_groups(
     connection: AsyncConnection, puts: Sequence[_Put]
 ) -> list[ConcurrentUpdateError | None]:
+    """Locks the groups and applies the puts in order. Returns an error or None for each put.
+
+    A put succeeds if its group is at the expected version, or at the new one because the put is a
+    repeat. If any put fails, none is written, and the caller must roll back.
+    """
     locked = await connection.execute(_LOCK, {"ids": sorted({put.group_id for put in puts})})
     versions = {row.group_id: row.version for row in locked}
     groups: dict[str, StoredGroup] = {}
@@ -202,7 +235,10 @@ async def _put_groups(
 
 
 def _note_partitions(group_id: str, topic_id: KafkaUuid) -> Insert:
-    """Gives each partition of a topic that is new to the group a row, so that one without a row was added later."""
+    """Returns the statement that gives each partition a row, if the topic is new to the group.
+
+    A partition without a row is then known to have been added later.
+    """
     topic = UUID(bytes=topic_id.raw)
     is_known = exists().where(_SHARE.group_id == group_id, _SHARE.topic_id == topic)
     rows = (

@@ -1,4 +1,11 @@
-"""Offsets of consumer groups."""
+"""Stores the offsets of consumer groups.
+
+A rebuild restores offsets from the cluster manifest in the bucket, and so undoes later commits.
+Undoing an offset that only rose repeats records, but undoing a first or a lower offset makes the
+group skip some. Such an offset is *marked* in the column `awaited_sequence` until it is *secured*,
+which means that no rebuild would undo it. The mark is first 0, and then the number of the manifest
+export that will have the offset.
+"""
 
 import json
 from collections.abc import Sequence
@@ -56,7 +63,11 @@ _KEY = ("group_id", "topic", "partition", "offset")
 
 
 def _marking(value: str, condition: str) -> TextClause:
-    """Sets `awaited_sequence` in the given rows. It skips a row that has changed since the statement began."""
+    """Returns the statement that sets `awaited_sequence` to the SQL `value` in the given rows.
+
+    It changes only rows that still have the given offset and whose mark meets the SQL `condition`.
+    It skips a row that is locked, or has changed since the statement began.
+    """
     return text(f"""
         UPDATE group_offset
         SET awaited_sequence = {value}
@@ -114,8 +125,8 @@ class SqlGroupStore:
         self._database = database
         self._due = offset_expiry.DueOffsetFinder(database)
         self._commits = FencedBatches(database, _store_commits)
-        self._awaited = FencedBatches(database, partial(_mark, _AWAITED))
-        self._secured = FencedBatches(database, partial(_mark, _SECURED))
+        self._mark_awaited = FencedBatches(database, partial(_mark, _AWAITED))
+        self._mark_secured = FencedBatches(database, partial(_mark, _SECURED))
 
     async def commit(
         self,
@@ -125,20 +136,23 @@ class SqlGroupStore:
         *,
         may_wait: bool = True,
     ) -> bool:
-        """A first or a lower offset stays marked until it is secured, so that the repeat of a
-        commit that has not secured it waits too.
+        """Stores a group's offsets atomically, and returns whether the commit may be acknowledged.
 
-        The mark names the manifest that will have the offset. Once that is stored, a repeat
-        succeeds however slow manifests are.
+        If the commit has a first or a lower offset, this waits until the offset is secured. Without
+        `may_wait`, it returns False instead of waiting, and the caller repeats the call.
+
+        The offset stays marked meanwhile, so a repeat waits too. Once the manifest that the mark
+        names is stored, a repeat succeeds however slow manifests are.
         """
         commit, rows = _Commit(group_id, offsets), len(offsets)
-        if offsets and await self._commits.write(commit, coordinator, rows=rows) and self._exposure:
+        has_marked_offset = offsets and await self._commits.write(commit, coordinator, rows=rows)
+        if has_marked_offset and self._exposure:
             if may_wait:
-                await self._awaited.write(commit, None, rows=rows)
+                await self._mark_awaited.write(commit, None, rows=rows)
                 await self._exposure.secure_position()
             elif await self._exposure.is_exposed():
                 return False
-            await self._secured.write(commit, None, rows=rows)
+            await self._mark_secured.write(commit, None, rows=rows)
         return True
 
     async def fetch(
@@ -148,6 +162,11 @@ class SqlGroupStore:
         after: TopicPartition | None = None,
         limit: int | None = None,
     ) -> Sequence[GroupOffset]:
+        """Returns a page of a group's offsets in `partitions`, or in all partitions if none are named.
+
+        They are sorted by topic and partition. An offset that refers to lost records is lowered to
+        where its log resumed.
+        """
         query = select(group_offset, _RESUMED_AT).where(
             group_offset.c.group_id == group_id, ~offset_expiry.IS_OF_DELETED_TOPIC
         )
@@ -179,6 +198,7 @@ class SqlGroupStore:
         partitions: Sequence[TopicPartition],
         coordinator: Coordination | None = None,
     ) -> None:
+        """Deletes a group's offsets in `partitions`, or all its offsets if none are named."""
         statement = delete(group_offset).where(group_offset.c.group_id == group_id)
         if partitions:
             statement = statement.where(_named(partitions))
@@ -201,6 +221,8 @@ class SqlGroupStore:
     async def expire(
         self, group_id: str, expiry: OffsetExpiry, coordinator: Coordination | None = None
     ) -> int:
+        """Deletes a group's expired offsets, and returns how many it deleted."""
+
         async def work(connection: AsyncConnection) -> int:
             deleted = await offset_expiry.expire(connection, group_id, expiry)
             await check_coordination(connection, coordinator)
@@ -211,6 +233,7 @@ class SqlGroupStore:
     async def group_ids(
         self, after: str = "", limit: int | None = None, topic: str = ""
     ) -> Sequence[str]:
+        """Returns a page of the ids of the groups that have offsets, in `topic` if that is given."""
         group_id = group_offset.c.group_id
         query = select(group_id).distinct().order_by(group_id).limit(limit)
         if after:
@@ -225,9 +248,9 @@ def _named(partitions: Sequence[TopicPartition]) -> ColumnElement[bool]:
 
 
 async def _store_commits(connection: AsyncConnection, commits: Sequence[_Commit]) -> list[bool]:
-    """Returns whether each commit has a first or a lower offset.
+    """Stores the offsets of several commits, and returns whether each commit has a marked offset.
 
-    It writes the rows in a fixed order, to avoid deadlocks.
+    The last commit of a partition wins. The rows are written in a fixed order, to avoid deadlocks.
     """
     latest = {
         (commit.group_id, value.topic, value.partition): value
@@ -235,9 +258,11 @@ async def _store_commits(connection: AsyncConnection, commits: Sequence[_Commit]
         for value in commit.offsets
     }
     rows = [_row(key[0], latest[key]) for key in sorted(latest)]
-    marked = await _COMMIT.rows(connection, {"rows": json.dumps(rows, ensure_ascii=False)})
-    exposed = {(from_stored_text(group_id), name, number) for group_id, name, number in marked}
-    return [bool(exposed) and not exposed.isdisjoint(commit.keys) for commit in commits]
+    marked_rows = await _COMMIT.rows(connection, {"rows": json.dumps(rows, ensure_ascii=False)})
+    marked_keys = {
+        (from_stored_text(group_id), name, number) for group_id, name, number in marked_rows
+    }
+    return [bool(marked_keys) and not marked_keys.isdisjoint(commit.keys) for commit in commits]
 
 
 def _row(group_id: str, value: GroupOffset) -> dict[str, object]:
@@ -253,6 +278,7 @@ def _row(group_id: str, value: GroupOffset) -> dict[str, object]:
 async def _mark(
     statement: TextClause, connection: AsyncConnection, commits: Sequence[_Commit]
 ) -> list[None]:
+    """Runs a statement from `_marking` on the commits' offsets, and returns None for each commit."""
     rows = [
         (commit.group_id, value.topic, value.partition, value.offset)
         for commit in commits

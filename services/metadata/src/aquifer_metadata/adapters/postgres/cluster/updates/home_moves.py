@@ -1,7 +1,8 @@
 """Rebalances the leaders ("homes") of coordinated partitions.
 
-Balancing needs every partition's home, and nothing else of most. So homes are read as one array for each topic, and
-moved by one statement for thousands. Only partitions with further state, which are rare, are loaded whole.
+Most partitions are *plain*: balancing needs only their home. So homes are read as one array for
+each topic, and one statement moves thousands. The rare *unusual* partitions have further state,
+such as a reassignment or offline replicas, and are loaded and written whole.
 """
 
 import uuid
@@ -112,36 +113,44 @@ async def move_homes(
         brokers_before: The brokers before this transaction, if it changed them.
     """
     connection = changes.connection
-    if not (topics := await _load(connection)):
+    if not (topics := await _load_homes(connection)):
         return
     brokers = await load_brokers(connection)
     routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
     unusual = (state for stored in topics for state in stored.unusual.values())
     rehoming = homes.Rehoming(homes.candidates(brokers), unusual, registered=registered)
     balanced, slices = [list(stored.homes) for stored in topics], TransactionSlices(connection)
-    for _ in rehoming.balance(balanced):
+    for _ in rehoming.balance(balanced):  # changes `balanced` in place, and yields between steps
         await slices.pause()
-    moves: list[tuple[uuid.UUID, int, int]] = []
-    states: dict[PartitionKey, PartitionInfo] = {}
+    plain_moves: list[tuple[uuid.UUID, int, int]] = []
+    unusual_changes: dict[PartitionKey, PartitionInfo] = {}
     for stored, new_homes in zip(topics, balanced, strict=True):
-        for number, old, new in zip(stored.numbers, stored.homes, new_homes, strict=True):
+        for number, old_home, new_home in zip(stored.numbers, stored.homes, new_homes, strict=True):
             if (before := stored.unusual.get(number)) is not None:
-                after = routing.coordinated(stored.name, before, rehoming.moved(before, new))
+                after = routing.coordinated(stored.name, before, rehoming.moved(before, new_home))
                 if after is not before:
-                    states[stored.topic_id, number] = after
-            elif new != old or new in registered or routing.reroutes(stored.name, number, new):
-                moves.append((stored.topic_id, number, new))
+                    unusual_changes[stored.topic_id, number] = after
+            elif (
+                new_home != old_home
+                or new_home in registered
+                or routing.reroutes(stored.name, number, new_home)
+            ):
+                # A move raises the leader epoch, even if the home stays the same.
+                plain_moves.append((stored.topic_id, number, new_home))
             await slices.pause()
-    for first in range(0, len(moves), _MOVES_PER_STEP):
-        topic_ids, numbers, targets = zip(*moves[first : first + _MOVES_PER_STEP], strict=True)
+    for first in range(0, len(plain_moves), _MOVES_PER_STEP):
+        topic_ids, numbers, targets = zip(
+            *plain_moves[first : first + _MOVES_PER_STEP], strict=True
+        )
         values = {"topic_ids": list(topic_ids), "numbers": list(numbers), "homes": list(targets)}
         await _MOVE.rows(connection, values)
         changes.note_partitions(zip(topic_ids, numbers, strict=True))
-    await update_partitions(connection, states.items())
-    changes.note_partitions(states)
+    await update_partitions(connection, unusual_changes.items())
+    changes.note_partitions(unusual_changes)
 
 
-async def _load(connection: AsyncConnection) -> list[_Topic]:
+async def _load_homes(connection: AsyncConnection) -> list[_Topic]:
+    """Loads the homes and the unusual partitions of every topic that has homes, page by page."""
     topics: list[_Topic] = []
     after: uuid.UUID | None = None
     while rows := await _HOMES.rows(connection, {"after": after}):

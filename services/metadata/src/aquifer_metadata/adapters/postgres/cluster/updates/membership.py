@@ -1,6 +1,7 @@
-"""Commits the registrations and departures of brokers in groups, and moves the homes once for each group.
+"""Commits the registrations and departures of brokers in groups.
 
-Moving them for each of 30 brokers that start together would rewrite every partition about nine times.
+The homes (leaders) of coordinated partitions are rebalanced once for each group. Rebalancing them
+for each of 30 brokers that start together would rewrite every partition about nine times.
 """
 
 import asyncio
@@ -28,7 +29,13 @@ from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_h
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 
-_MERE_NEWS: Final = (MISSED_COORDINATOR, MISSED_BROKER, OFFERS, DIFFERS, ESTABLISHED_FEATURE)
+_INFORMATIONAL_FEATURES: Final = (
+    MISSED_COORDINATOR,
+    MISSED_BROKER,
+    OFFERS,
+    DIFFERS,
+    ESTABLISHED_FEATURE,
+)
 _MAX_GROUP: Final = 64
 
 
@@ -51,7 +58,7 @@ class MembershipChanges:
         self._signal = signal
         self._running: dict[str, asyncio.Task[Any]] = {}
         self._batcher: RequestBatcher[_Change, Any] = RequestBatcher(
-            self._commit, most_together=_MAX_GROUP, is_of_one=_may_be_of_one
+            self._commit, most_together=_MAX_GROUP, is_of_one=_may_be_caused_by_one_change
         )
 
     async def run[T](
@@ -60,11 +67,15 @@ class MembershipChanges:
         work: Callable[[ClusterTransaction], Awaitable[T]],
         conclude: Callable[[AsyncConnection, T], Awaitable[None]] | None = None,
     ) -> T:
-        """Returns the result of `work`, which neither moves homes nor finishes the transaction.
+        """Runs `work` in the next group's transaction, and returns its result.
+
+        `work` must neither move homes nor finish the transaction. If the caller is cancelled before
+        the group has the cluster's lock, the change is cancelled too.
 
         Args:
             name: Identifies the change for `wait_for`.
-            conclude: Runs with that result after the homes have moved, just before the commit.
+            conclude: Runs with the result of `work` after the homes have moved, just before the
+                commit.
         """
         change = _Change(work, conclude)
         running = self._running[name] = self._database.detach(self._batcher.answer(change))
@@ -82,6 +93,8 @@ class MembershipChanges:
             await asyncio.wait([earlier])
 
     async def _commit(self, group: Sequence[_Change]) -> list[Any]:
+        """Runs a group of changes in one transaction, moves the homes once, and returns the results."""
+
         async def transaction(connection: AsyncConnection) -> list[Any]:
             changes = await change_log.begin(connection)
             results: list[Any] = []
@@ -89,11 +102,12 @@ class MembershipChanges:
                 change.has_lock = True
             before, first_version = await load_brokers(connection), changes.version
             for change in group:
-                if results:
+                if results:  # each change after the first begins a new cluster version
                     await changes.finish()
                     changes = await change_log.begin(connection)
                 results.append(await change.work(changes))
             if may_move_partitions(before, after := await load_brokers(connection)):
+                # A broker's epoch is the cluster version of its registration.
                 registered = {
                     broker.broker_id for broker in after if broker.broker_epoch > first_version
                 }
@@ -110,16 +124,25 @@ class MembershipChanges:
 
 
 def may_move_partitions(before: Sequence[BrokerInfo], after: Sequence[BrokerInfo]) -> bool:
-    """Whether brokers have changed in more than whom they miss and what they offer, which must not
-    wait for a pass over all partitions.
+    """Whether the brokers have changed in a way that may move partitions.
+
+    Changes of `_INFORMATIONAL_FEATURES`, such as which peers a broker cannot reach or what it
+    offers, do not count. They must not wait for a pass over all partitions.
     """
+    # `with_feature_values` without values removes the features with that prefix.
     old, new = (
-        [reduce(BrokerInfo.with_feature_values, _MERE_NEWS, broker) for broker in brokers]
+        [
+            reduce(BrokerInfo.with_feature_values, _INFORMATIONAL_FEATURES, broker)
+            for broker in brokers
+        ]
         for brokers in (before, after)
     )
     return old != new
 
 
-def _may_be_of_one(error: Exception) -> bool:
-    """Anything but an outage may be caused by one broker, which would retry and fail the others again."""
+def _may_be_caused_by_one_change(error: Exception) -> bool:
+    """Whether to split a failed group, because one change may have caused the error.
+
+    Anything but an outage may be caused by one broker, which would retry and fail the others again.
+    """
     return not isinstance(error, UnavailableError)

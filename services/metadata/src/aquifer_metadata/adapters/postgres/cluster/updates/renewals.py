@@ -1,4 +1,8 @@
-"""Renews the leases and claims of brokers on the reserved connections, without waiting for any lock."""
+"""Renews brokers' leases, and the claims that reserve ids for starting brokers, without waiting for any lock.
+
+It uses the database's reserved connections. A renewal that is not possible this way is left to the
+caller's slower path.
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -55,7 +59,7 @@ _Registration = tuple[int, int]
 
 
 class Renewals:
-    """The usual case of a renewal. Concurrent heartbeats share one statement."""
+    """Handles the usual case of a renewal. Concurrent heartbeats share one statement."""
 
     def __init__(self, database: Database, *, lease_ms: int, stateless_lease_ms: int) -> None:
         self._database = database.reserved
@@ -65,14 +69,14 @@ class Renewals:
         )
 
     async def renew(self, broker_id: int, broker_epoch: int) -> RenewedLease | None:
-        """Renews a lease; None if it has ended, or its row is locked.
+        """Renews a lease. Returns None if the lease has ended, or its row is locked.
 
-        A renewal that has arrived is written even if its caller stops waiting, since that is the
-        fault of a slow service.
+        The renewal is written even if the caller stops waiting, because a slow service should not
+        cost a broker its lease.
         """
 
         async def work() -> RenewedLease | None:
-            # A later one would keep a dead broker for too long.
+            # A renewal that is written any later would keep a dead broker alive for too long.
             async with asyncio.timeout(self._lengths["lease_ms"] / 1000):
                 return await self._batcher.answer((broker_id, broker_epoch))
 
@@ -88,8 +92,9 @@ class Renewals:
         }
         return bool(await self._database.read(partial(_EXTEND_CLAIM.rows, values=values)))
 
-    async def _renew_all(self, asked: Sequence[_Registration]) -> list[RenewedLease | None]:
-        broker_ids, broker_epochs = map(list, zip(*asked, strict=True))
+    async def _renew_all(self, registrations: Sequence[_Registration]) -> list[RenewedLease | None]:
+        """Renews leases in one statement, and returns each one's result in order; None if not renewed."""
+        broker_ids, broker_epochs = map(list, zip(*registrations, strict=True))
         values = {"broker_ids": broker_ids, "broker_epochs": broker_epochs, **self._lengths}
         rows = await self._database.fetch(_RENEW, values)
         renewed = {
@@ -98,4 +103,4 @@ class Renewals:
             )
             for row in rows
         }
-        return [renewed.get(registration) for registration in asked]
+        return [renewed.get(registration) for registration in registrations]

@@ -1,7 +1,11 @@
 """Keeps the topics of the latest snapshot, so that the next one loads only the rows that have changed.
 
-A row is recognised by the transaction that wrote it (`xmin`), not by the log of changes. A snapshot is therefore
-always what the database holds, even after a restore, an edit by hand, or a switch to another cluster's database.
+A row is recognised by the transaction that wrote it (`xmin`, its *writer*), not by the log of
+changes. A snapshot is therefore always what the database holds, even after a restore, an edit by
+hand, or a switch to another cluster's database.
+
+A topic's *stamp* names the writers of its rows. The *digest* sums up the writers of all topics'
+rows. Both are comparable only within one *origin*: a run of the PostgreSQL server and a cluster id.
 """
 
 import uuid
@@ -39,8 +43,12 @@ SELECT concat({SERVER_RUN}, (SELECT cluster_id FROM cluster)),
 
 
 class _Stamp(NamedTuple):
-    """Who wrote a topic's rows: `own` stands for its configs and gaps, and `writers` follow the
-    partitions' `numbers`.
+    """The transactions that wrote a topic's rows.
+
+    Attributes:
+        own: Identifies the writers of the topic's own row (its configs) and of its gaps.
+        numbers: The topic's partition numbers.
+        writers: The writer of each partition, in the order of `numbers`.
     """
 
     own: str
@@ -67,6 +75,10 @@ class _StampRow(NamedTuple):
 
 
 def _stamps(table: str, key: str) -> Query[_StampRow]:
+    """Returns the query for a page of topics' stamps, after `:after` in the order of column `key`.
+
+    `table` is the table's name, followed by SQL that ends where a condition can follow.
+    """
     return Query(
         _StampRow,
         text(f"""
@@ -89,7 +101,7 @@ def _stamps(table: str, key: str) -> Query[_StampRow]:
     )
 
 
-# Each with a key below all others.
+# The queries of visible and of hidden topics, each with a key below all others to start from.
 _LISTINGS: Final = (
     (_stamps("topic WHERE", "name"), ""),
     (_stamps(f"deleted_topic WHERE {IS_HIDDEN} AND", "topic_id"), uuid.UUID(int=0)),
@@ -106,27 +118,30 @@ class TopicImage:
         self._stamps: dict[uuid.UUID, _Stamp] = {}
 
     async def load(self, connection: AsyncConnection) -> ClusterUpdate:
-        """Returns the topics that a snapshot transaction sees.
+        """Returns the topics that a snapshot transaction sees, reading only what has changed.
 
-        Calls must not overlap. One that is interrupted leaves less to do for the next.
+        Calls must not overlap. An interrupted call keeps what it has read, so the next one has less
+        to do.
         """
         origin, digest = (await connection.execute(_SUMMARY)).one()
         if (origin, digest) == (self._origin, self._digest):
             return self._sorted
         if origin != self._origin:
             self._topics, self._stamps = {}, {}
+        # The digest stays empty until the end, so that an interrupted call is not taken as complete.
         self._origin, self._digest = origin, ""
-        existing, hidden = [await self._list(connection, *listing) for listing in _LISTINGS]
-        for topic_id in self._topics.keys() - {*existing, *hidden}:
+        visible, hidden = [await self._list(connection, *listing) for listing in _LISTINGS]
+        for topic_id in self._topics.keys() - {*visible, *hidden}:
             del self._topics[topic_id], self._stamps[topic_id]
         find = self._topics.__getitem__
-        self._sorted = self._sorted.with_hosted([*map(find, existing), *map(find, hidden)])
+        self._sorted = self._sorted.with_hosted([*map(find, visible), *map(find, hidden)])
         self._digest = digest
         return self._sorted
 
     async def _list(
         self, connection: AsyncConnection, query: Query[_StampRow], after: object
     ) -> list[uuid.UUID]:
+        """Pages through a query of stamps, reloads the changed topics, and returns all ids in order."""
         present: list[uuid.UUID] = []
         while rows := await query.rows(connection, {"after": after}):
             stamps = {row.topic_id: row.stamp for row in rows}
@@ -141,20 +156,37 @@ class TopicImage:
     async def _update(
         self, connection: AsyncConnection, stamps: Mapping[uuid.UUID, _Stamp]
     ) -> None:
-        before = {key: self._stamps.get(key, _UNKNOWN) for key in stamps}
-        rewritten = [key for key in stamps if stamps[key].own != before[key].own]
-        bare = {}
+        """Reloads the changed parts of the topics whose new `stamps` differ from the remembered ones.
+
+        A topic's configs and gaps are read only if their writers have changed, and so is each
+        partition.
+        """
+        old_stamps = {topic_id: self._stamps.get(topic_id, _UNKNOWN) for topic_id in stamps}
+        rewritten = [
+            topic_id for topic_id in stamps if stamps[topic_id].own != old_stamps[topic_id].own
+        ]
+        reloaded_topics = {}
         if rewritten:
             is_rewritten = has_id_of(hosted_topic.c.topic_id, rewritten)
-            bare = await load_bare_topics(connection, is_rewritten, among=hosted_topic)
-        changed = await load_named_partitions(
-            connection, {key: stamps[key].changed_since(before[key]) for key in sorted(stamps)}
+            reloaded_topics = await load_bare_topics(connection, is_rewritten, among=hosted_topic)
+        reloaded_partitions = await load_named_partitions(
+            connection,
+            {
+                topic_id: stamps[topic_id].changed_since(old_stamps[topic_id])
+                for topic_id in sorted(stamps)
+            },
         )
         slices = TimeSlices()
-        for key, stamp in stamps.items():
-            known = self._topics.get(key)
-            kept = known.partitions if known and stamp.numbers == before[key].numbers else ()
-            updated = replace(bare.get(key) or self._topics[key], partitions=kept)
-            self._topics[key] = updated.with_partitions(changed.get(key, ()))
-            self._stamps[key] = stamp
+        for topic_id, stamp in stamps.items():
+            cached = self._topics.get(topic_id)
+            kept_partitions = (
+                cached.partitions
+                if cached and stamp.numbers == old_stamps[topic_id].numbers
+                else ()
+            )
+            updated = replace(
+                reloaded_topics.get(topic_id) or self._topics[topic_id], partitions=kept_partitions
+            )
+            self._topics[topic_id] = updated.with_partitions(reloaded_partitions.get(topic_id, ()))
+            self._stamps[topic_id] = stamp
             await slices.pause()
