@@ -94,7 +94,11 @@ async def migrate(
         (await database.read(describe_server)).check()
         current = await database.read(lambda connection: connection.run_sync(_current_revision))
         target = head_revision() if revision == "head" else revision
-        if current is not None and current < target > previous_release.SCHEMA and target != "base":
+        # Revisions are zero-padded numbers, so they compare correctly as text.
+        passes_previous_release = (
+            current is not None and current < target > previous_release.SCHEMA and target != "base"
+        )
+        if passes_previous_release:
             await check_may_migrate(database, current)
     if revision == "head" and current == head_revision():
         logger.info("schema_migrated", revision=revision)
@@ -181,7 +185,11 @@ def _scripts() -> ScriptDirectory:
 
 @asynccontextmanager
 async def _migration_lock(connection: AsyncConnection, wait_s: float) -> AsyncIterator[None]:
-    """Holds the lock in the migrating session or, behind a pooler, in an open transaction of a second connection."""
+    """Holds the advisory lock that lets only one process migrate, after waiting up to `wait_s` for it.
+
+    The migrating session holds the lock. Behind a connection pooler, an open transaction of a
+    second connection holds it instead.
+    """
     if is_pooled(connection):
         async with connection.engine.connect() as holder:
             await holder.execution_options(isolation_level="READ COMMITTED")
@@ -194,9 +202,11 @@ async def _migration_lock(connection: AsyncConnection, wait_s: float) -> AsyncIt
 
 
 async def _acquire(connection: AsyncConnection, function: str, wait_s: float) -> None:
-    """Polls for the lock without keeping a snapshot, which a concurrent index build would wait for.
+    """Polls for the migration lock with the SQL `function`, and raises `PreconditionError` after `wait_s`.
 
-    A blocking call keeps one, and so does the portal of a statement with bound parameters.
+    It must keep no snapshot meanwhile, because the other migration's concurrent index build would
+    wait for it. A blocking call would keep one, and so would the portal of a statement with bound
+    parameters.
     """
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + wait_s
@@ -213,6 +223,7 @@ async def _acquire(connection: AsyncConnection, function: str, wait_s: float) ->
 async def _run_with_lock_timeout(
     connection: AsyncConnection, revision: str, index_wait_s: float
 ) -> None:
+    """Runs the migration, and turns a lost connection or a failure to lock a table into an error with a remedy."""
     try:
         await connection.run_sync(_run, revision, index_wait_s)
         await connection.commit()
@@ -238,6 +249,7 @@ def _first_cause(error: BaseException) -> BaseException:
 
 
 async def _lock_timeout_error(connection: AsyncConnection) -> PreconditionError:
+    """Rolls back, and returns an error that names the sessions that probably kept a table locked."""
     await connection.rollback()
     current = await connection.run_sync(_current_revision)
     holders = await _oldest_holders(connection)
@@ -266,6 +278,7 @@ def _current_revision(connection: Connection) -> str | None:
 
 
 def _refuse_newer(connection: Connection) -> None:
+    """Raises `PreconditionError` if the database's schema is a revision that this service does not know."""
     current = _current_revision(connection)
     known = {script.revision for script in _scripts().walk_revisions()}
     if current is not None and current not in known:
@@ -276,14 +289,15 @@ def _refuse_newer(connection: Connection) -> None:
 
 
 def _run(connection: Connection, revision: str, index_wait_s: float) -> None:
+    """Runs Alembic's upgrade or downgrade to `revision` on this connection."""
     configuration = _configuration()
     configuration.attributes["connection"] = connection
     configuration.attributes["index_wait_s"] = index_wait_s
     current = _current_revision(connection)
-    back = _is_back(revision, current)
+    is_downgrade = _is_back(revision, current)
     # Each migration step needs its own transaction.
     connection.rollback()
-    if back:
+    if is_downgrade:
         command.downgrade(configuration, revision)
     else:
         command.upgrade(configuration, revision)
@@ -292,8 +306,9 @@ def _run(connection: Connection, revision: str, index_wait_s: float) -> None:
 
 
 def _is_back(revision: str, current: str | None) -> bool:
+    """Returns whether reaching `revision` from `current` takes a downgrade."""
     if revision in ("base", "head") or revision.startswith(("-", "+")):
-        return revision[0] in "b-"
+        return revision[0] in "b-"  # "base", or a relative step such as "-1".
     older = {script.revision for script in _scripts().walk_revisions(head=current or "base")}
     return revision in older
 

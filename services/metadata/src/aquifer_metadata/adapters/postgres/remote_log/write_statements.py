@@ -112,9 +112,11 @@ _VERSION = (
 
 
 def _logged(gone_segment: str) -> str:
-    """Returns SQL that logs the events and takes their versions.
+    """Returns the end of a statement that changes several segments of one partition.
 
-    It sees the segments as they were before the statement.
+    That SQL adds a history event for each segment, and raises the partition's version past those
+    events. It sees the segments as they were before the statement. `gone_segment` is SQL for the
+    copy of a segment's row that its event keeps.
     """
     return f"""
         logged AS (

@@ -1,4 +1,9 @@
-"""The steps of a transaction that changes a partition's segments."""
+"""The steps of a transaction that changes a partition's segments.
+
+Every change gets the partition's next *version*, and an entry in the history. Its *origin* is the
+parameters for that entry: the writer's leader epoch, the trace id and the time. `tip` is a
+`TopicIdPartition`.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -28,7 +33,11 @@ _NO_EPOCH = -1
 async def take_partition(
     connection: AsyncConnection, tip: TopicIdPartition, leader_epoch: int | None
 ) -> statements.LockedPartition:
-    """Locks the partition's row, fences older leaders, and returns the row with the version of this change."""
+    """Locks the partition's row, raises its version, and returns the row.
+
+    The row is created if it is missing. A `leader_epoch` fences older leaders, and the call fails
+    if a newer leader has written.
+    """
     values = partition_key(tip).values | {
         "topic": tip.topic,
         "leader_epoch": _NO_EPOCH if leader_epoch is None else leader_epoch,
@@ -44,7 +53,11 @@ async def apply_update(
     after: RemoteLogSegmentState,
     values: Mapping[str, Any],
 ) -> None:
-    """Stores a valid transition. `values` are those of the segment after it, with its origin and version."""
+    """Stores a segment's valid transition from `before` to `after`, and updates its visibility to lookups.
+
+    `values` has the segment's parameters after the transition, with the change's origin and
+    version.
+    """
     if after is _State.DELETE_SEGMENT_FINISHED:
         await connection.execute(statements.REMOVE, values)
         return
@@ -91,9 +104,12 @@ async def retire_replaced(
     *,
     keep_ms: int,
 ) -> None:
-    """Starts the deletion of the segments that a rewritten one replaces, once a manager or a
-    rebuild has finished it.
+    """Starts the deletion of the segments that `segment` replaces, if it is a finished rewrite.
+
+    Call it when a manager or a rebuild has finished a segment. Retention leaves the replaced
+    segments' objects for `keep_ms`.
     """
+    # Only a rewrite has a generation.
     if not segment.generation or segment.state is not _State.COPY_SEGMENT_FINISHED:
         return
     replaced = [
@@ -121,9 +137,10 @@ async def apply_deletion_step(
     *,
     keep_ms: int | None = None,
 ) -> None:
-    """Stores a valid step for segments of a locked partition, with versions from `version` on.
+    """Stores the start or the finish of the deletion of some segments of a locked partition.
 
-    `keep_ms` puts off their deletion.
+    The caller has checked that the step is valid. The segments get consecutive versions from
+    `version` on. With `keep_ms`, retention leaves their objects for that long.
     """
     values = {
         **partition_key(segments[0].topic_id_partition).values,

@@ -1,4 +1,10 @@
-"""Segment metadata writes, serialized per partition by a row lock."""
+"""Writes segment metadata, serialized per partition by a row lock.
+
+Most writes first try a *fast path*: one statement that concurrent callers share, and that handles
+only the simple case. Otherwise a transaction decides. A partition is *forgotten* once its deletion
+has finished. `tip` is a `TopicIdPartition`, and a `leader_epoch` is the writer's, which fences
+older leaders.
+"""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
@@ -60,6 +66,7 @@ class RemoteLogWrites:
         self._turns: KeyedLocks[PartitionKey] = KeyedLocks()
 
     async def add(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int | None) -> None:
+        """Records the start of a segment's copy. A retry changes nothing, and any other reuse of its id fails."""
         tip = metadata.topic_id_partition
         lifecycle.check_new_segment(metadata)
         if not metadata.rewrite and await self._try_fast_path(
@@ -81,6 +88,10 @@ class RemoteLogWrites:
     async def update(
         self, update: RemoteLogSegmentMetadataUpdate, leader_epoch: int | None
     ) -> None:
+        """Moves a segment to the update's state, if that transition is valid.
+
+        Finishing a rewritten segment also starts the deletion of the segments that it replaces.
+        """
         segment_id = update.segment_id
         tip = segment_id.topic_id_partition
         lifecycle.check_update_target(update)
@@ -95,11 +106,12 @@ class RemoteLogWrites:
             forgotten = _delete_state(partition) is _FORGOTTEN
             before = None if forgotten else await write_steps.find_segment(connection, segment_id)
             if before is None:
-                last = await _last_state(connection, segment_id, tip)
-                # Its row may not be purged yet.
-                gone = forgotten and last is not None
+                last_state = await _last_state(connection, segment_id, tip)
+                # A forgotten partition's segments count as deleted, even before they are purged.
+                is_deleted_with_partition = forgotten and last_state is not None
                 lifecycle.check_update_of_unknown(
-                    update, _State.DELETE_SEGMENT_FINISHED if gone else last
+                    update,
+                    _State.DELETE_SEGMENT_FINISHED if is_deleted_with_partition else last_state,
                 )
                 return False
             lifecycle.check_update(update, before.state)
@@ -123,7 +135,10 @@ class RemoteLogWrites:
     async def record_deletions(
         self, tip: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
     ) -> bool:
-        """Takes a step for many segments in one transaction; see `RemoteLogMetadataManager.record_deletions`."""
+        """Records the start or the finish of the deletion of many segments, all or none.
+
+        Returns False, and changes no segment, if the update of any one would be refused.
+        """
         values = bulk_deletion.step_values(tip, ids, step)
         if values and await self._try_fast_path(self._fast_steps, values, tip, step.leader_epoch):
             return True
@@ -133,9 +148,10 @@ class RemoteLogWrites:
         )
 
     async def try_move_deletion(self, metadata: RemotePartitionDeleteMetadata) -> bool:
-        """Records a step of a partition's deletion if that is simple and leaves nothing to purge.
+        """Tries to record the next state of a partition's deletion on the fast path, and returns whether it did.
 
-        After False, nothing has changed.
+        The fast path does not finish a deletion that leaves rows to purge. After False, nothing has
+        changed.
         """
         values = bulk_deletion.move_values(metadata)
         return values is not None and await self._try_fast_path(
@@ -143,7 +159,7 @@ class RemoteLogWrites:
         )
 
     async def move_deletion(self, metadata: RemotePartitionDeleteMetadata) -> None:
-        """Records a step of a partition's deletion."""
+        """Records the next state of a partition's deletion in a transaction. A repetition changes nothing."""
         tip = metadata.topic_id_partition
         values = partition_key(tip).values | {
             "delete_state": int(metadata.state),
@@ -170,7 +186,10 @@ class RemoteLogWrites:
     async def raise_log_start(
         self, tip: TopicIdPartition, offset: int, leader_epoch: int, *, replaces: int | None = None
     ) -> None:
-        """Raises the recorded log start offset. It may also fall, but only from the value in `replaces`."""
+        """Raises the recorded log start offset to `offset`.
+
+        The log start may also fall to `offset`, but only if its recorded value is `replaces`.
+        """
         values = partition_key(tip).values | {
             "offset": offset,
             "leader_epoch": leader_epoch,
@@ -210,9 +229,10 @@ class RemoteLogWrites:
         tip: TopicIdPartition,
         leader_epoch: int | None,
     ) -> bool:
-        """Tries the single-statement path; False if it did not apply and changed nothing."""
+        """Tries a write on a fast path, and returns whether it was applied. After False, nothing has changed."""
         values |= fast_writes.origin_values(leader_epoch, self._trace_id(), self._clock.now_ms())
-        # A statement takes one write per partition, and concurrent ones would make each other's fast path fail.
+        # A statement takes only one write per partition, and concurrent writes to a partition would
+        # make each other's fast path fail. So they take turns.
         async with self._turns.hold(partition_key(tip)):
             done = await path.has_effect(values)
         if done:
@@ -220,9 +240,9 @@ class RemoteLogWrites:
         return done
 
     async def _write(self, tip: TopicIdPartition, work: Work[bool]) -> bool:
-        """Runs a transaction, and signals watchers if it reports a change.
+        """Runs `work` in a transaction, wakes the partition's watchers if it returns True, and returns its result.
 
-        Without one it still takes a version and fences older leaders.
+        Even `work` that returns False has raised the partition's version and fenced older leaders.
         """
         if is_changed := await self._database.write(work):
             self._signal.changed(partition_signal(tip))
@@ -239,9 +259,10 @@ class RemoteLogWrites:
 async def _deletion_before(
     connection: AsyncConnection, partition: statements.LockedPartition, values: Mapping[str, Any]
 ) -> RemotePartitionDeleteState | None:
-    """Returns the state of a partition's deletion.
+    """Returns the state of a partition's deletion, or None if it has never been deleted.
 
-    Late calls still see one that finished before tiering was re-enabled.
+    A partition whose tiering was enabled again after a deletion still counts as finished here, so
+    that late calls for that deletion see it as finished.
     """
     state = _delete_state(partition)
     if state is None and await connection.scalar(statements.DELETED_BEFORE, values):
@@ -252,10 +273,10 @@ async def _deletion_before(
 async def _check_may_be_marked(
     connection: AsyncConnection, metadata: RemotePartitionDeleteMetadata, values: Mapping[str, Any]
 ) -> None:
-    """Refuses to mark a partition whose topic exists.
+    """Refuses to mark a partition for deletion while its topic exists.
 
-    Deleting a topic or disabling its tiering marks it directly, so this is a broker's late report
-    of a deletion that was undone.
+    Deleting a topic or disabling its tiering marks the partitions directly. A request to mark one
+    of an existing topic is therefore a broker's late report of a deletion that was undone.
     """
     if await connection.scalar(statements.TOPIC_EXISTS, values):
         raise InvalidStateTransitionError(
@@ -266,7 +287,10 @@ async def _check_may_be_marked(
 
 
 async def _check_known(connection: AsyncConnection, added: RemoteLogSegmentMetadata) -> None:
-    """Accepts a retry; rejects any other reuse of an id."""
+    """Checks a segment that could not be added because its id is known.
+
+    Returns if the request is a retry, and raises for any other reuse of the id.
+    """
     values = {"segment_id": segment_uuid(added.segment_id)}
     row = await statements.FIND.one_or_none(connection, values)
     if row is not None:
@@ -275,6 +299,7 @@ async def _check_known(connection: AsyncConnection, added: RemoteLogSegmentMetad
             segment_from_row(write_steps.tip_of(row, tip) or _foreign(row), row.segment), added
         )
         return
+    # The segment's row is gone, and only the history knows its id.
     [last] = await statements.LAST_EVENT.rows(connection, values)
     lifecycle.check_transition(added.segment_id, RemoteLogSegmentState(last.to_state), added.state)
 
@@ -282,6 +307,7 @@ async def _check_known(connection: AsyncConnection, added: RemoteLogSegmentMetad
 async def _last_state(
     connection: AsyncConnection, segment_id: RemoteLogSegmentId, tip: TopicIdPartition
 ) -> RemoteLogSegmentState | None:
+    """Returns a segment's last state in the history, or None if the partition `tip` has no such segment there."""
     values = {"segment_id": segment_uuid(segment_id)}
     row = await statements.LAST_EVENT.one_or_none(connection, values)
     if row is None or write_steps.tip_of(row, tip) is None:

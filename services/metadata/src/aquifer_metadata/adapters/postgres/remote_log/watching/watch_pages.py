@@ -1,4 +1,9 @@
-"""Reads the next page of many watched partitions with one statement."""
+"""Reads the next page of many watched partitions with one statement.
+
+A caller first *loads* a partition's existing segments, and then follows the partition's history.
+Its cursor has the partition's `version` from which the history continues. During the load, the
+cursor also has a `loaded_version`: the version of the last segment that was sent.
+"""
 
 import asyncio
 import uuid
@@ -126,7 +131,11 @@ class Asked(Protocol):
 
 
 class WatchPages:
-    """Each method returns one update for each of the first partitions, as many as its limit of rows allows."""
+    """Reads one page for each partition of a batch.
+
+    A statement's rows are limited, so a result may have updates for only the first partitions of
+    the batch.
+    """
 
     def __init__(self, database: Database, *, page_size: int) -> None:
         self._database = database
@@ -142,17 +151,27 @@ class WatchPages:
         return list(self._updates(batch, rows, _after_changes))
 
     async def segments(self, batch: Sequence[Asked]) -> list[PartitionUpdate]:
-        """Begins or continues the loads of partitions."""
+        """Returns the next page of each partition's existing segments, which begins or continues its load.
+
+        The update that completes a load also has the partition's highest offset in each leader
+        epoch.
+        """
         async with self._loads:
             updates = list(self._updates(batch, await self._rows(_SEGMENTS, batch), _after_load))
-            loaded = [
+            # A load is complete once its cursor has no `loaded_version`. A partition at version 0
+            # has never changed, so it has no highest offsets.
+            completed_indexes = [
                 index
                 for index, update in enumerate(updates)
                 if update.cursor and update.cursor.version and update.cursor.loaded_version is None
             ]
-            rows = await self._rows(_HIGHEST, [batch[index] for index in loaded]) if loaded else ()
+            rows = (
+                await self._rows(_HIGHEST, [batch[index] for index in completed_indexes])
+                if completed_indexes
+                else ()
+            )
         for row in rows:
-            index = loaded[row.number - 1]
+            index = completed_indexes[row.number - 1]  # SQL counts positions from 1.
             highest = sorted(zip(row.epochs, row.offsets, strict=True))
             updates[index] = updates[index]._replace(highest_offsets=highest)
         return updates
@@ -160,6 +179,7 @@ class WatchPages:
     async def _rows[R: tuple[object, ...]](
         self, query: Query[R], batch: Sequence[Asked]
     ) -> Sequence[R]:
+        """Runs a query with the batch's partitions and their cursors as array parameters."""
         values = {
             "topic_ids": [asked.topic_id for asked in batch],
             "partitions": [asked.tip.partition for asked in batch],
@@ -176,10 +196,16 @@ class WatchPages:
         rows: Sequence[R],
         convert: Callable[[Asked, Sequence[R], bool], PartitionUpdate],
     ) -> Iterator[PartitionUpdate]:
-        pages = {number: list(page) for number, page in groupby(rows, attrgetter("number"))}
-        cut_at = rows[-1].number if len(rows) == self._max_rows else None
-        for number, asked in enumerate(batch[:cut_at], 1):
-            page, cursor = pages.get(number), asked.cursor
+        """Yields an update for each partition of the batch, up to the one at which the row limit cut `rows` off.
+
+        `convert` makes the update from a partition, its rows, and whether more rows may follow. A
+        partition without rows is unchanged. One whose cursor is outside its history is reset, so
+        that it is loaded again.
+        """
+        pages = {position: list(page) for position, page in groupby(rows, attrgetter("number"))}
+        cut_position = rows[-1].number if len(rows) == self._max_rows else None
+        for position, asked in enumerate(batch[:cut_position], 1):
+            page, cursor = pages.get(position), asked.cursor
             if page is None:
                 yield PartitionUpdate(asked.id, cursor=cursor, caught_up=True)
             elif cursor and not page[0].history_from <= cursor.version <= page[0].current:
@@ -188,13 +214,16 @@ class WatchPages:
                 yield convert(asked, page, False)
             else:
                 try:
-                    yield convert(asked, page, len(page) == self._page_size or number == cut_at)
+                    yield convert(
+                        asked, page, len(page) == self._page_size or position == cut_position
+                    )
                 except (AquiferError, KeyError, TypeError, ValueError) as error:
                     text = f"the database has an invalid segment of {asked.tip}: {error}"
                     yield PartitionUpdate(asked.id, error=text)
 
 
 def _after_changes(asked: Asked, page: Sequence[_ChangeRow], has_more: bool) -> PartitionUpdate:
+    """Returns the update for one page of a partition's history, with the cursor after that page."""
     entries = [row.entry for row in page if row.entry is not None]
     changes = (change_from_event(asked.tip, entry) for entry in entries)
     return PartitionUpdate(
@@ -206,11 +235,14 @@ def _after_changes(asked: Asked, page: Sequence[_ChangeRow], has_more: bool) -> 
 
 
 def _after_load(asked: Asked, page: Sequence[_LoadRow], has_more: bool) -> PartitionUpdate:
-    """A segment that changes between two pages is in neither, so the partition catches up only with
-    the history after them.
+    """Returns the update for one page of a partition's existing segments, with the cursor after that page.
+
+    The cursor keeps the version at which the load began. A segment that changes between two pages
+    is in neither, so if the partition has changed since that version, it catches up only by reading
+    the history.
     """
-    last = page[-1]
-    version = asked.cursor.version if asked.cursor else last.current
+    last_row = page[-1]
+    load_version = asked.cursor.version if asked.cursor else last_row.current
     changes = [
         PartitionChange(version=entry.version, segment=segment_from_row(asked.tip, entry.segment))
         for row in page
@@ -218,11 +250,14 @@ def _after_load(asked: Asked, page: Sequence[_LoadRow], has_more: bool) -> Parti
     ]
     if has_more:
         return PartitionUpdate(
-            asked.id, changes=changes, cursor=Cursor(version, changes[-1].version)
+            asked.id, changes=changes, cursor=Cursor(load_version, changes[-1].version)
         )
-    if last.delete_state is not None:
-        state = RemotePartitionDeleteState(last.delete_state)
-        changes.append(PartitionChange(version=version, delete_state=state))
+    if last_row.delete_state is not None:
+        state = RemotePartitionDeleteState(last_row.delete_state)
+        changes.append(PartitionChange(version=load_version, delete_state=state))
     return PartitionUpdate(
-        asked.id, changes=changes, cursor=Cursor(version), caught_up=version == last.current
+        asked.id,
+        changes=changes,
+        cursor=Cursor(load_version),
+        caught_up=load_version == last_row.current,
     )
