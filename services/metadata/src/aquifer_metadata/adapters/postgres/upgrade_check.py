@@ -1,4 +1,4 @@
-"""Refuses a migration while processes run from which no rolling upgrade leads here."""
+"""Refuses a migration while processes run that are too old for a rolling upgrade to this release."""
 
 import asyncio
 from typing import Final
@@ -33,8 +33,10 @@ _FEATURES: Final = text(
 
 
 async def check_may_migrate(database: Database, current: str) -> None:
-    """Raises `PreconditionError` if a process that is older than the previous release serves the
-    schema `current`. It changes nothing.
+    """Raises `PreconditionError` if a process that is older than the previous release is running.
+
+    `current` is the revision of the database's schema. If that is older than the previous
+    release's, any running process is too old. The check changes nothing.
     """
     if current >= previous_release.SCHEMA:
         running = await _unsupported_broker(database)
@@ -62,18 +64,20 @@ async def _unsupported_broker(database: Database) -> str | None:
 
 
 async def _renewing_process(database: Database, current: str) -> str | None:
-    """Names a process that renews its lease or its report.
+    """Returns the name of a broker that renews its lease or its report within `_WATCH_S`, or None.
 
-    A pooler hides the metadata service, and a killed broker's lease lasts a while.
+    This finds a running cluster even if a connection pooler hides the metadata service's session.
+    It waits for a renewal because a killed broker's lease still lasts a while.
     """
     has_reports = current >= _FIRST_WITH_KAFKA_REPORTS
     query = text(f"{_LEASES} UNION ALL {_KAFKA_REPORTS}" if has_reports else _LEASES)
-    first = set(map(tuple, await database.rows(query)))
-    for _ in range(round(_WATCH_S / _POLL_S) if first else 0):
+    # Each row is a process's name with the time of its lease or report, so a renewal is a new row.
+    initial_heartbeats = set(map(tuple, await database.rows(query)))
+    for _ in range(round(_WATCH_S / _POLL_S) if initial_heartbeats else 0):
         await asyncio.sleep(_POLL_S)
-        if not (signs := set(map(tuple, await database.rows(query)))):
+        if not (heartbeats := set(map(tuple, await database.rows(query)))):
             break
-        if renewed := signs - first:
+        if renewed := heartbeats - initial_heartbeats:
             name, _ = min(renewed)
             return str(name)
     return None

@@ -1,9 +1,10 @@
-"""Deletes the last rows of deleted topics, which also removes their ids from the cluster manifest.
+"""*Forgets* deleted topics: deletes their last rows, which also removes their ids from the cluster manifest.
 
-Until then those rows refuse late copies, and keep a rebuild from adopting what is left of a topic.
-They go once the history has ended and nothing is left: no segment, no entry in the trash, no log in
-the journal, and no WAL file or mirror object of that time. A broker's disk can return at any time,
-so the cluster keeps the time of the last forgotten deletion; see `select_topics`.
+Until then, those rows refuse late copies, and keep a rebuild from adopting what is left of a topic.
+The rows are deleted once the topic's history has expired and nothing is left of it: no segment, no
+entry in the trash, no log in the journal, and no WAL file or mirror object of that time. A broker's
+disk can return at any time, so the cluster keeps the time of the last forgotten deletion; see
+`select_topics`.
 """
 
 import uuid
@@ -108,15 +109,16 @@ class TopicForgetting:
         self._signal = signal
         self._clock = clock
         self._kept_ms = kept_ms
-        self._absent: set[uuid.UUID] = set()
+        self._absent_last_time: set[uuid.UUID] = set()
 
     async def forget(self) -> int:
         """Forgets the topics that are due, and returns their number.
 
-        Call it after pruning the history, which leaves it few events.
+        Call it after pruning the history, so that few of their events are left to delete.
 
-        A topic of Apache Kafka must be absent at two successive calls, because a broker that is
-        starting names no topics.
+        Apache Kafka records no deletions, so its topic is due if no broker's report names it. The
+        topic must be absent at two successive calls, because a broker that is starting names no
+        topics.
         """
         if (before_ms := await self._database.snapshot(self._clean_before_ms)) is None:
             return 0
@@ -124,17 +126,23 @@ class TopicForgetting:
         while rows := await self._database.rows(_SOME_DELETED, values):
             total += await self._forget({row.topic_id for row in rows}, before_ms)
         absent = {row.topic_id for row in await self._database.rows(_SOME_ABSENT, values)}
-        gone, self._absent = sorted(absent & self._absent), absent - self._absent
-        for start in range(0, len(gone), _KAFKA_TOPICS_AT_ONCE):
-            total += await self._forget(gone[start : start + _KAFKA_TOPICS_AT_ONCE], before_ms)
+        absent_twice, self._absent_last_time = (
+            sorted(absent & self._absent_last_time),
+            absent - self._absent_last_time,
+        )
+        for start in range(0, len(absent_twice), _KAFKA_TOPICS_AT_ONCE):
+            total += await self._forget(
+                absent_twice[start : start + _KAFKA_TOPICS_AT_ONCE], before_ms
+            )
         if total:
             logger.info("deleted_topics_forgotten", topics=total, before_ms=before_ms)
         return total
 
     async def _clean_before_ms(self, connection: AsyncConnection) -> int | None:
-        """Returns the time before which a deletion has left nothing in shared objects.
+        """Returns the time before which a topic must have been deleted to be forgotten.
 
-        It is None while a rebuild keeps them all.
+        Such a topic has been remembered for `kept_ms`, and no WAL file or mirror object can still
+        have its records. Returns None while an unconfirmed rebuild keeps all those objects.
         """
         if await unconfirmed_epochs(connection):
             return None
@@ -142,7 +150,11 @@ class TopicForgetting:
         return int(await connection.scalar(_CLEAN_BEFORE, values))
 
     async def _forget(self, candidates: Collection[uuid.UUID], before_ms: int) -> int:
-        """Checks the topics again under the cluster's lock, which keeps them from being created or restored."""
+        """Deletes the last rows of the `candidates` that are still due, and returns their number.
+
+        The topics are checked again under the cluster's lock, which keeps them from being created
+        or restored meanwhile.
+        """
 
         async def work(connection: AsyncConnection) -> int:
             changes = await change_log.begin(connection)

@@ -1,4 +1,10 @@
-"""`KeptStartStore` on PostgreSQL."""
+"""Reads and raises the kept starts of tiered logs, and lists the deleted records that are still kept.
+
+Records between the kept start and the log start are deleted, but the trash still *owes* them: they
+can be restored. They are *in place* while their segments have not moved to the store's trash. A
+partition's *fate* is its row with the kept start and the *steps*, which are the rises of the log
+start that the kept start has yet to follow.
+"""
 
 import uuid
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -97,14 +103,20 @@ class SqlKeptStarts:
         self._fates = fates.Fates(database, policy, clock)
 
     async def kept_start(self, partition: TopicIdPartition, log_start_offset: int) -> int:
+        """Returns the offset below which a partition's records may be erased, at most `log_start_offset`.
+
+        It is 0 for a partition that is unknown or not tiered, and `log_start_offset` if no grace
+        period applies.
+        """
         rows = await self._fates.record([fates.key_of(partition)])
         if not rows or not rows[0].is_tiered:
             return 0
         kept = self._fates.current(rows[0])
-        is_owed = kept.steps or self._fates.grace_ms(rows[0])
-        return min(kept.offset, log_start_offset) if is_owed else log_start_offset
+        has_grace_period = kept.steps or self._fates.grace_ms(rows[0])
+        return min(kept.offset, log_start_offset) if has_grace_period else log_start_offset
 
     async def raise_to(self, offsets: Mapping[TopicIdPartition, int]) -> None:
+        """Ends the grace period of the records below each partition's offset, up to its recorded log start."""
         wanted = {fates.key_of(partition): offset for partition, offset in offsets.items()}
 
         def raised(key: fates.Key, row: fates.FateRow) -> KeptStart:
@@ -114,6 +126,11 @@ class SqlKeptStarts:
         await self._fates.change(wanted, raised)
 
     async def kept_records(self, name: str) -> AsyncIterator[Sequence[KeptRecords]]:
+        """Yields pages that describe each partition's deleted records.
+
+        With a `name`, it lists the partitions of the topics of that name. With an empty one, it
+        lists all partitions that have deleted records in place.
+        """
         values = {"name": name, "topic_id": uuid.UUID(int=0), "partition": -1}
         while rows := await self._database.fetch(_LIST_NAMED if name else _LIST_ALL, values):
             listed = map(self._records, rows)
@@ -124,11 +141,15 @@ class SqlKeptStarts:
             values |= {"topic_id": rows[-1].fate.topic_id, "partition": rows[-1].fate.partition}
 
     def _records(self, row: _KeptRow) -> KeptRecords:
+        """Describes one partition's deleted records: their offsets, their size, and when they are erased."""
         fate = row.fate
         kept = self._fates.current(fate)
-        start = kept.known_log_start if fates.is_being_confirmed(fate) else fate.confirmed_offset
+        log_start = (
+            kept.known_log_start if fates.is_being_confirmed(fate) else fate.confirmed_offset
+        )
         owed_ms = kept.owed_ms(fate.now_ms, 0, kept.known_log_start)
-        # The leader's log start may be ahead, so without a step these are the terms of a deletion now.
+        # The leader's log start may be ahead of the recorded one. So if no step is recorded, the
+        # records are kept for as long as those of a deletion that is made now.
         segment = DeletedSegment(
             topic=fate.topic,
             configs=fate.configs,
@@ -136,30 +157,35 @@ class SqlKeptStarts:
             owed_ms=owed_ms,
             is_below_start=bool(kept.steps),
         )
-        most_ms = keep_ms(segment, self._policy.rules())
-        until_ms = min([fate.now_ms + most_ms, *(step.until_ms for step in kept.steps[:1])])
+        max_keep_ms = keep_ms(segment, self._policy.rules())
+        # The oldest step has the first records to be erased.
+        until_ms = min([fate.now_ms + max_keep_ms, *(step.until_ms for step in kept.steps[:1])])
         # The segments of a deleted partition leave whole, so it keeps nothing in place.
         has_trash = fate.is_tiered and (kept.steps or self._fates.grace_ms(fate))
         where = TopicIdPartition(from_uuid(fate.topic_id), fate.topic, fate.partition)
-        final = kept.final_ranges(self._fates.earlier_ms(fate))
+        expired_ranges = kept.final_ranges(self._fates.earlier_ms(fate))
         return KeptRecords(
             partition=tip_to_pb(where),
             kept_start_offset=kept.offset,
-            log_start_offset=max(start, kept.offset),
+            log_start_offset=max(log_start, kept.offset),
             # Compaction may end the grace period early.
-            owed_offset=kept.owed_offset(fate.now_ms) if most_ms == owed_ms else None,
+            owed_offset=kept.owed_offset(fate.now_ms) if max_keep_ms == owed_ms else None,
             stored_offset=row.stored_offset,
-            tiered_offset=row.tiered_offset if fate.is_tiered else max(start, kept.offset),
+            tiered_offset=row.tiered_offset if fate.is_tiered else max(log_start, kept.offset),
             size_bytes=row.size_bytes,
             first_deleted_ms=kept.steps[0].first_ms if kept.steps else fate.now_ms,
             last_deleted_ms=max((step.last_ms for step in kept.steps), default=fate.now_ms),
             kept_until_ms=until_ms if has_trash else 0,
             deleting_offset=row.deleting_offset,
-            final=(MissingOffsets(start_offset=each.start, end_offset=each.stop) for each in final),
+            final=(
+                MissingOffsets(start_offset=offsets.start, end_offset=offsets.stop)
+                for offsets in expired_ranges
+            ),
         )
 
 
 def _are_in_place(records: KeptRecords) -> bool:
+    """Returns whether any of a partition's deleted records have yet to reach the store's trash."""
     first = records.stored_offset if records.HasField("stored_offset") else records.tiered_offset
     is_moving = records.HasField("deleting_offset")
     return is_moving or max(first, records.kept_start_offset) < records.log_start_offset

@@ -1,4 +1,10 @@
-"""Hides saved topics, and reveals hidden ones. `cluster.deleted_topics` explains the two forms."""
+"""Brings topics back from the trash: hides saved topics, and reveals hidden ones.
+
+A topic in the trash has one of two forms. A *hidden* topic's partitions keep their rows, and
+brokers go on hosting them. A *saved* topic has only its row in `deleted_topic`, which describes the
+partitions; that is the form that a rebuild leaves. To *reveal* a hidden topic is to make it an
+ordinary topic again.
+"""
 
 import uuid
 from collections.abc import Collection, Mapping, Sequence
@@ -88,7 +94,8 @@ class KeptTopic:
     """A topic in the trash.
 
     Attributes:
-        saved: Empty if it is hidden. A partition is an empty mapping if it has never been on a broker.
+        saved: The saved state of each partition; empty if the topic is hidden. A partition's
+            mapping is empty if the partition has never been on a broker.
     """
 
     topic_id: uuid.UUID
@@ -97,40 +104,46 @@ class KeptTopic:
     saved: Sequence[Mapping[str, Any]]
 
     def configs_for(self, given: NewTopic) -> dict[str, str]:
-        """Returns the configs with which a request restores it.
+        """Returns the topic's configs after a restore by the creation request `given`.
 
-        Its expiration is paused, because its retention may have run out meanwhile.
+        The topic's expiration is paused, because its retention may have run out while it was in the
+        trash.
 
         Raises:
-            InvalidConfigurationError: The request changes its kind.
+            InvalidConfigurationError: The request changes the topic's kind.
         """
         before = {**self.configs, EXPIRATION_PAUSED: "true"}
         configs = configs_to_store({**before, **given.configs}, before, given.configs)
         for key in (REMOTE_STORAGE_ENABLE, DISKLESS_ENABLE, CONVERSION):
             if self.configs.get(key, "false").lower() != configs.get(key, "false").lower():
-                named = DISKLESS_MODE if key == CONVERSION else key
+                config_name = DISKLESS_MODE if key == CONVERSION else key
                 rule = "a deleted topic returns as the kind of topic that it was; change that afterwards"
-                raise refusal(named, given.configs.get(named, configs.get(named, "")), rule)
+                raise refusal(
+                    config_name, given.configs.get(config_name, configs.get(config_name, "")), rule
+                )
         return configs
 
     def check_partitions(self, given: NewTopic, partitions: Sequence[PartitionInfo]) -> None:
-        """Refuses a request that would leave records behind.
+        """Refuses a creation request that would restore the topic without some of its records.
 
         Raises:
-            InvalidRequestError: It has fewer partitions or other replicas than the topic.
+            InvalidRequestError: The request has fewer partitions than the topic, or other replicas.
         """
         refused = partial(InvalidRequestError, metadata={"topic": given.name})
+        # A partition count or replication factor of -1 means that the request leaves it out.
         if 0 <= (len(given.assignments) or given.num_partitions) < len(partitions):
             cause = (
                 f"topic id {given.topic_id} had {len(partitions)} partitions; create enough "
                 "partitions to include them, or leave the count out"
             )
             raise refused(cause, reason=ErrorReason.INVALID_PARTITIONS)
-        moves = (
-            {*given.assignments.get(e.partition, e.replicas)} != {*e.replicas} for e in partitions
+        has_other_replicas = (
+            {*given.assignments.get(partition.partition, partition.replicas)}
+            != {*partition.replicas}
+            for partition in partitions
         )
-        is_resized = given.replication_factor not in (-1, partitions[0].replication_factor)
-        if not is_coordinated(self.configs) and (is_resized or any(moves)):
+        changes_factor = given.replication_factor not in (-1, partitions[0].replication_factor)
+        if not is_coordinated(self.configs) and (changes_factor or any(has_other_replicas)):
             cause = (
                 f"topic id {given.topic_id} returns to the brokers that have its logs; leave the "
                 "replicas out, and reassign it afterwards"
@@ -162,12 +175,12 @@ async def known_brokers(connection: AsyncConnection) -> set[int]:
 async def partitions_of(
     connection: AsyncConnection, kept: KeptTopic, factory: PartitionFactory
 ) -> tuple[PartitionInfo, ...]:
-    """Returns the partitions that a topic has, or would get from `hide`.
+    """Returns the partitions that a hidden topic has, or that a saved topic would get from `hide`.
 
-    Those return to their brokers, in epochs above the old ones.
+    A saved topic's partitions return to their former brokers, in epochs above the old ones.
 
     Raises:
-        InvalidRequestError: No broker can take a partition whose own are gone.
+        InvalidRequestError: A partition's former brokers are gone, and no other can take it.
         PreconditionError: Remote data of the topic is being deleted, or nothing tells where its
             logs ended.
     """
@@ -181,20 +194,27 @@ async def partitions_of(
     withdrawn = {broker.broker_id for broker in brokers if broker.is_withdrawn}
     replicas = kept.replicas_among(await known_brokers(connection))
     has_replicas = not is_coordinated(kept.configs)
-    if has_replicas and (spare := next(filter(None, replicas), None)):
-        made = tuple(
-            leadership.created(n, own or spare, live, withdrawn) for n, own in enumerate(replicas)
+    # A partition whose brokers are all gone borrows the replicas of the first one that has some.
+    if has_replicas and (fallback_replicas := next(filter(None, replicas), None)):
+        partitions = tuple(
+            leadership.created(number, own_replicas or fallback_replicas, live, withdrawn)
+            for number, own_replicas in enumerate(replicas)
         )
     else:
-        made = await factory.of_new(connection, new)
+        partitions = await factory.of_new(connection, new)
     if is_true(kept.configs, REMOTE_STORAGE_ENABLE):
-        made = await known_topics.attached(connection, new, made)
-    return tuple(map(partial(_returned, has_replicas=has_replicas), made, kept.saved, strict=True))
+        partitions = await known_topics.attached(connection, new, partitions)
+    return tuple(
+        map(partial(_returned, has_replicas=has_replicas), partitions, kept.saved, strict=True)
+    )
 
 
 def _returned(new: PartitionInfo, saved: Mapping[str, Any], *, has_replicas: bool) -> PartitionInfo:
-    """Leaves a partition without a leader until its replicas have compared their logs, since any of
-    them may have lost records.
+    """Returns the partition `new` with epochs above its `saved` ones, ready to recover its log.
+
+    Any replica may have lost records. A partition with several replicas therefore has no leader
+    until they have compared their logs, and a sole replica starts as a recovering leader.
+    `has_replicas` is False for a coordinated topic, which needs neither.
     """
     if not saved:
         return new
@@ -216,7 +236,11 @@ async def hide(
     now_ms: int,
     trace_id: str,
 ) -> None:
-    """Gives a saved topic the rows of its partitions, so that brokers host it."""
+    """Turns a saved topic into a hidden one: gives its partitions their rows, so that brokers host them.
+
+    It also restores the topic's log starts and known bounds, takes back the deletion of a tiered
+    topic's segments, and gives a coordinated topic its logs in the journal.
+    """
     connection, topic_id = changes.connection, kept.topic_id
     event: dict[str, Any] = {"now_ms": now_ms, "trace_id": trace_id}
     await deleted_topics.restore_starts(connection, topic_id)
@@ -234,7 +258,11 @@ async def hide(
 
 
 async def _continue_logs(connection: AsyncConnection, topic_id: uuid.UUID, count: int) -> None:
-    """Starts the logs that the journal lacks. They continue after their segments, so the groups may have to go back."""
+    """Starts the logs that the journal lacks for a coordinated topic with `count` partitions.
+
+    A new log continues after its remote segments. If the topic had no logs, its groups' saved
+    offsets are therefore moved back to at most those ends.
+    """
     had_logs = await known_topics.has_logs(connection, topic_id)
     await start_logs(connection, [(topic_id, number) for number in range(count)])
     if not had_logs:
@@ -247,17 +275,20 @@ async def _continue_logs(connection: AsyncConnection, topic_id: uuid.UUID, count
 async def reveal(
     changes: ClusterTransaction, kept: KeptTopic, configs: Mapping[str, str]
 ) -> TopicInfo:
-    """Gives a hidden topic its name and its groups' offsets back."""
+    """Turns a hidden topic into an ordinary one with these configs, and returns it.
+
+    The topic gets its name and its groups' offsets back.
+    """
     connection, topic_id = changes.connection, kept.topic_id
     names = {"topic_id": topic_id, "name": kept.name, "collision_name": collision_name(kept.name)}
     state = {"configs": dict(configs), "paused_by_restore": is_true(configs, EXPIRATION_PAUSED)}
     await connection.execute(insert(tables.topic).values(names | state))
     await connection.execute(_TAKE_BACK, {"topic_id": topic_id})
     await deleted_topics.begin_epochs(connection, [topic_id])
-    # The topic may allow an unclean election, which the trash does not hold.
-    is_own = tables.topic_partition.c.topic_id == topic_id
+    # No unclean election is held in the trash, but the revealed topic's configs may allow one.
+    is_of_topic = tables.topic_partition.c.topic_id == topic_id
     is_offline = tables.topic_partition.c.leader == NO_LEADER
-    await apply_transition(changes, is_own & is_offline, leadership.reconfigured)
+    await apply_transition(changes, is_of_topic & is_offline, leadership.reconfigured)
     changes.topic_ids.add(topic_id)
     (revealed,) = await load_topics(connection, tables.topic.c.topic_id == topic_id)
     return revealed

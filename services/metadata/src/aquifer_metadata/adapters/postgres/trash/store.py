@@ -1,4 +1,10 @@
-"""`TrashStore` on PostgreSQL."""
+"""Keeps deleted topics in the trash, and decides how long the trash keeps deleted segments.
+
+A topic in the trash is *hidden* if brokers still host its partitions, and *saved* if only its row
+in `deleted_topic` describes them. To *release* a topic is to take it out of the trash for good, so
+that its data is deleted. A *disposal* tells a storage service whether to erase a deleted segment,
+or for how long to keep it.
+"""
 
 import json
 import uuid
@@ -221,31 +227,41 @@ class SqlTrashStore:
         self._trace_id = trace_id
         self._defaults = defaults
         self._fates = Fates(database, policy, clock)
-        self._hide_at_s: dict[uuid.UUID, float] = {}
+        self._next_attempt_s: dict[uuid.UUID, float] = {}
 
     async def describe(
         self, name: str, topic_id: KafkaUuid | None, configs: Mapping[str, str]
     ) -> pb.DescribeTrashResponse:
+        """Returns the trash's rules and, if `name` is given, how long that topic and its records would be kept.
+
+        The times are those of a deletion that is made now, in a topic with these `configs`.
+        """
         if not (rows := await self._database.rows(_CLUSTER)):
             raise change_log.not_initialized()
         rules = self._policy.rules()
-        state = pb.DescribeTrashResponse(**rows[0]._asdict(), **asdict(rules))
+        response = pb.DescribeTrashResponse(**rows[0]._asdict(), **asdict(rules))
         if not name:
-            return state
+            return response
         values = {"topic_id": topic_id and to_uuid(topic_id), "configs": json.dumps(configs)}
-        waited_ms = await self._database.scalar(_UNCOMPACTED, values)
-        oldest = DeletedSegment(topic=name, configs=configs, uncompacted_for_ms=waited_ms or 0)
-        state.topic_keep_ms = rules.grace_ms_of(name, configs)
-        state.records_keep_ms = 0 if state.lacks_storage else trash.keep_ms(oldest, rules)
-        return state
+        uncompacted_ms = await self._database.scalar(_UNCOMPACTED, values)
+        oldest_segment = DeletedSegment(
+            topic=name, configs=configs, uncompacted_for_ms=uncompacted_ms or 0
+        )
+        response.topic_keep_ms = rules.grace_ms_of(name, configs)
+        response.records_keep_ms = (
+            0 if response.lacks_storage else trash.keep_ms(oldest_segment, rules)
+        )
+        return response
 
     async def disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]:
+        """Returns the disposal of each segment that a storage service is about to delete."""
         partitions = [segment_id.topic_id_partition for segment_id in segment_ids]
         values = {
             "topic_ids": [to_uuid(partition.topic_id) for partition in partitions],
             "partitions": [partition.partition for partition in partitions],
             "segment_ids": list(map(segment_uuid, segment_ids)),
         }
+        # The query returns a row for every segment, unless the cluster's row is missing.
         if len(rows := await self._database.fetch(_SEGMENTS, values)) < len(segment_ids):
             raise change_log.not_initialized()
         return list(map(self._disposal, partitions, rows, strict=True))
@@ -253,6 +269,7 @@ class SqlTrashStore:
     async def deleted_topics(
         self, name: str, *, with_sizes: bool
     ) -> AsyncIterator[list[pb.DeletedTopic]]:
+        """Yields pages of the topics in the trash that have this name, or of all if the name is empty."""
         values = {"name": name, "with_sizes": with_sizes, "after": uuid.UUID(int=0)}
         while rows := await self._database.rows(_TOPICS, values):
             yield [pb.DeletedTopic(**_with_ids_as_text(row._asdict())) for row in rows]
@@ -261,6 +278,8 @@ class SqlTrashStore:
             values["after"] = rows[-1].topic_id
 
     async def fates(self, topic_ids: Collection[KafkaUuid]) -> dict[KafkaUuid, bool]:
+        """Returns whether each deleted topic among `topic_ids` is in the trash. Existing topics are left out."""
+
         async def work(connection: AsyncConnection) -> dict[KafkaUuid, bool]:
             await check_not_recovering(connection)
             rows = await connection.execute(_FATES, {"topic_ids": list(map(to_uuid, topic_ids))})
@@ -269,6 +288,7 @@ class SqlTrashStore:
         return await self._database.read(work)
 
     async def release(self, deleted_ms: Mapping[KafkaUuid, int | None]) -> None:
+        """Releases topics from the trash. A topic that comes with a time is released only if it was deleted then."""
         ids, times = list(map(to_uuid, deleted_ms)), list(deleted_ms.values())
         for page in (slice(start, start + _PAGE) for start in range(0, len(ids), _PAGE)):
             await self._release(_NAMED, {"topic_ids": ids[page], "times": times[page]})
@@ -284,14 +304,16 @@ class SqlTrashStore:
     async def hide_saved(self) -> None:
         """Hides the topics that a rebuild has left saved, as soon as the cluster can host them.
 
+        Each topic is tried at most once every `_HIDE_AGAIN_S`.
+
         Stored by 0.5.0: every topic in the trash.
         """
         saved = [row.topic_id for row in await self._database.rows(_SAVED)]
-        self._hide_at_s = {key: self._hide_at_s.get(key, 0.0) for key in saved}
+        self._next_attempt_s = {key: self._next_attempt_s.get(key, 0.0) for key in saved}
         for topic_id in saved:
-            if (now_s := self._clock.monotonic_s()) < self._hide_at_s[topic_id]:
+            if (now_s := self._clock.monotonic_s()) < self._next_attempt_s[topic_id]:
                 continue
-            self._hide_at_s[topic_id] = now_s + _HIDE_AGAIN_S
+            self._next_attempt_s[topic_id] = now_s + _HIDE_AGAIN_S
             try:
                 await self._database.write_contended(partial(self._hide, topic_id))
             except (InvalidRequestError, PreconditionError) as error:
@@ -300,13 +322,15 @@ class SqlTrashStore:
             self._signal.changed(CLUSTER)
 
     async def _hide(self, topic_id: uuid.UUID, connection: AsyncConnection) -> None:
+        """Hides one saved topic, if it is coordinated or each of its partitions has a replica on a known broker."""
         changes = await change_log.begin(connection)
         await check_not_recovering(connection)
         kept = await restoring.find_kept(connection, topic_id)
         if kept is None or not kept.saved:
             return
         replicas = kept.replicas_among(await restoring.known_brokers(connection))
-        # Empty logs would take the place of those on brokers that may return. Only a restore decides that.
+        # A partition on other brokers would get an empty log in place of the logs on brokers that
+        # may still return. Only an explicit restore may decide that.
         if is_coordinated(kept.configs) or all(replicas):
             factory = PartitionFactory(self._defaults)
             partitions = await restoring.partitions_of(connection, kept, factory)
@@ -315,6 +339,7 @@ class SqlTrashStore:
             await changes.finish()
 
     def _disposal(self, partition: TopicIdPartition, row: _DisposalRow) -> Disposal:
+        """Decides how long the trash keeps one deleted segment, and for what reason."""
         rules = self._policy.rules()
         fate, offsets = row.fate, row.offsets
         now_ms, kept = self._fates.earlier_ms(fate), self._fates.current(fate)
@@ -339,33 +364,41 @@ class SqlTrashStore:
         )
 
     async def _release(self, chosen: str, values: Mapping[str, object]) -> None:
-        """Releases the topics that a query chooses once the cluster is locked."""
+        """Releases the topics that the SQL query `chosen` selects, which is run under the cluster's lock.
+
+        It deletes their entries in the trash and the partitions of the hidden ones, and marks their
+        remote segments for deletion at once. A topic that exists again only loses its entry.
+        """
 
         async def work(connection: AsyncConnection) -> list[str]:
             changes = await change_log.begin(connection)
-            taken = await connection.execute(text(_RELEASE.format(chosen=chosen)), values)
-            gone = sorted((row for row in taken if not row.is_live), key=lambda row: row.topic_id)
-            hidden = {row.topic_id: row.name for row in gone if not row.partitions}
-            tiered = {row.topic_id for row in gone if row.is_tiered} & hidden.keys()
+            deleted_entries = await connection.execute(text(_RELEASE.format(chosen=chosen)), values)
+            released = sorted(
+                (row for row in deleted_entries if not row.is_live), key=lambda row: row.topic_id
+            )
+            # `row.partitions` counts the saved partitions, so it is 0 for a hidden topic.
+            hidden = {row.topic_id: row.name for row in released if not row.partitions}
+            tiered = {row.topic_id for row in released if row.is_tiered} & hidden.keys()
             now_ms, trace_id = self._clock.now_ms(), self._trace_id()
             await remove_partitions(changes, hidden, tiered, now_ms=now_ms, trace_id=trace_id)
             mark = partial(mark_topic, connection, tiered=False, now_ms=now_ms, trace_id=trace_id)
-            for row in gone:
+            for row in released:
                 # A rebuild or a restore may have recorded segments since the deletion, and an
                 # interrupted restore may have stored some without recording them. The marks prove
                 # to a scrub and a rebuild that those are unwanted. They also release the WAL files
                 # of partitions without a segment, of which a rebuild has no rows.
-                count = row.partitions if row.is_tiered or row.restored_from else 0
-                if count or (row.partitions and row.is_remote):
-                    await mark(row.topic_id, row.name, partitions=count)
-            if unrecorded := {row.topic_id for row in gone if row.restored_from}:
-                # No row proves that those segments are gone, so these topics are never forgotten.
+                partitions_to_mark = row.partitions if row.is_tiered or row.restored_from else 0
+                if partitions_to_mark or (row.partitions and row.is_remote):
+                    await mark(row.topic_id, row.name, partitions=partitions_to_mark)
+            if reserved_ids := {row.topic_id for row in released if row.restored_from}:
+                # No row proves that an interrupted restore's segments are gone, so the topics that
+                # were reserved for a restore are never forgotten.
                 state = await load_state(connection)
-                state.excluded_topic_ids = sorted(unrecorded.union(state.excluded_topic_ids))
+                state.excluded_topic_ids = sorted(reserved_ids.union(state.excluded_topic_ids))
                 await save_state(connection, state)
-            await make_due(connection, [row.topic_id for row in gone])
-            await changes.finish(force=bool(gone))
-            return [row.name for row in gone]
+            await make_due(connection, [row.topic_id for row in released])
+            await changes.finish(force=bool(released))
+            return [row.name for row in released]
 
         if names := await self._database.write_contended(work):
             logger.info("deleted_topics_released", topics=len(names), examples=names[:10])

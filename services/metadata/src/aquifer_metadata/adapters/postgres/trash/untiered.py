@@ -1,10 +1,11 @@
-"""The queries for deletions while a topic is not tiered.
+"""The queries for records that are deleted while their topic is not tiered.
 
-Such a deletion is final, but the segments of an earlier time of tiering keep their time in the
-trash. So each query returns an `EarlierTiering` for each log.
+Such a deletion is *final*: it has no grace period. But if the topic was tiered earlier, the
+segments of that period keep their time in the trash. So each query returns an `EarlierTiering` for
+each log.
 
-The history of the segments has these facts. A rebuild loses the history, and saves what the trash
-shows in `trashed_end`.
+Those facts come from the history of the segments. A rebuild loses the history, and saves what the
+trash shows in `trashed_end` instead.
 """
 
 import uuid
@@ -88,7 +89,11 @@ class TieringBeginning(NamedTuple):
 
 
 def _while_off(logs: str) -> Query[EarlierTiering]:
-    """The segments of these logs may still be on their way to the trash."""
+    """Builds the query for the `EarlierTiering` of logs whose tiering is switched off.
+
+    `logs` is SQL that selects their topic ids and partitions. Their segments may still be on their
+    way to the trash, and `gone_ms` is null until all have arrived.
+    """
     return Query(
         EarlierTiering,
         text(f"""
@@ -106,8 +111,16 @@ def _while_off(logs: str) -> Query[EarlierTiering]:
 
 
 def _at_beginning(logs: str, events: str = "true") -> Query[TieringBeginning]:
-    """`logs` has a `start_offset`, which is only an upper bound of the log start unless it
-    `is_exact`. A purge's events do not say where segments ended.
+    """Builds the query for the `TieringBeginning` of logs whose tiering begins.
+
+    Logs whose earlier segments were purged are left out, because a purge's events do not say where
+    the segments ended.
+
+    Args:
+        logs: SQL that selects each log's `topic_id`, `partition`, `start_offset` and `is_exact`.
+            Without `is_exact`, the offset is only an upper bound of the log start, and counts only
+            if it is above the earlier segments.
+        events: A SQL condition on the history events that count.
     """
     return Query(
         TieringBeginning,

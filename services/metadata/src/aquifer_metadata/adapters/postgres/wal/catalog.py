@@ -174,6 +174,7 @@ class SqlWalCatalog:
         self._database = database
 
     async def add(self, file: WalFile) -> None:
+        """Records a WAL file, pinned by all its partitions, unless it is recorded already."""
         if not file.partitions:
             raise InvalidRequestError(f"WAL file {file.id} must list its partitions")
         await self._database.execute(
@@ -196,6 +197,12 @@ class SqlWalCatalog:
     async def files(
         self, *, deletable: bool = False, with_pins: bool = False
     ) -> AsyncIterator[WalFile]:
+        """Yields the recorded WAL files by epoch, reading one page at a time.
+
+        Args:
+            deletable: Yield only the unpinned files at or below the floor.
+            with_pins: Set each file's `partitions` to those that pin it.
+        """
         after = {"epoch": -1, "name": ""}
         while page := await self._database.fetch(
             _FILES, {"deletable": deletable, "with_pins": with_pins, **after}
@@ -214,6 +221,7 @@ class SqlWalCatalog:
             after = {"epoch": page[-1].epoch, "name": page[-1].name}
 
     async def pins(self) -> list[WalPins]:
+        """Returns each partition that pins WAL files, with their number and the reason."""
         return [
             WalPins(
                 topic_id_partition=TopicIdPartition(row.topic_id, row.topic, row.partition),
@@ -226,6 +234,12 @@ class SqlWalCatalog:
         ]
 
     async def apply(self, report: WalReport) -> None:
+        """Releases a partition's pins up to the report's floor, except on the files that the report lists.
+
+        Nothing is released if the report is not from the current leader, or while the partition
+        must keep its files: during a recovery, while its expiration is paused, or after a loss that
+        nobody has accepted.
+        """
         tip = report.topic_id_partition
         key = {"topic_id": to_uuid(tip.topic_id), "partition": tip.partition}
 
@@ -246,6 +260,12 @@ class SqlWalCatalog:
         )
 
     async def release_topic(self, topic_id: KafkaUuid) -> int:
+        """Deletes the pins and journal logs of a topic that does not exist, and returns their total number.
+
+        Raises:
+            InvalidRequestError: The topic exists, its deletion can be undone, or a recovery is
+                incomplete.
+        """
         key = {"topic_id": to_uuid(topic_id)}
 
         async def work(connection: AsyncConnection) -> int:

@@ -29,7 +29,7 @@ async def set_epoch_length(database: Database, epoch_ms: int) -> None:
 
 
 async def tick(database: Database, signal: ChangeSignal) -> None:
-    """Publishes a new epoch if one is due and the cluster has diskless topics, WAL files or a journal."""
+    """Publishes a new WAL epoch if one is due and the cluster has diskless topics, WAL files or a journal."""
 
     async def is_due(connection: AsyncConnection) -> bool:
         return bool(await connection.scalar(_DUE))
@@ -37,6 +37,7 @@ async def tick(database: Database, signal: ChangeSignal) -> None:
     async def advance(connection: AsyncConnection) -> None:
         changes = await change_log.begin(connection)
         if await is_due(connection):
+            # Every new cluster version brings the WAL epoch and the floor up to date.
             await changes.finish(force=True)
             await connection.execute(_COUNT_IDLE_VERSION)
 
