@@ -302,6 +302,7 @@ def _run(connection: Connection, revision: str, index_wait_s: float) -> None:
     else:
         command.upgrade(configuration, revision)
         if current is None:
+            # The comment tells a new schema from an old one that ignores the DSN's `options`.
             connection.execute(text(f"COMMENT ON TABLE alembic_version IS '{SEARCH_PATH_MARK}'"))
 
 

@@ -130,11 +130,19 @@ class SqlTrashRequests:
     _topics: SqlTopicStore
 
     async def arrivals(self, name: str, until_ms: int, for_restore: bool) -> Mapping[str, int]:
+        """Counts, by topic id, the segments that are still on their way to the trash.
+
+        Only deletions that began by `until_ms` count. An empty `name` selects all topics. With
+        `for_restore`, the segments that broker nodes are deleting below a log start are left out,
+        because a restore copies them from where they are.
+        """
         values = {"name": name, "until_ms": until_ms, "for_restore": for_restore}
         rows = await self._database.rows(_ARRIVALS, values)
         return {str(from_uuid(topic_id)): count for topic_id, count in rows}
 
     async def listed(self, name: str, *, with_finished: bool) -> AsyncIterator[TrashRequest]:
+        """Yields the open requests, and optionally the finished ones, of the topic `name` or of all topics."""
+        # Each page starts after this key, and the initial key sorts before every request.
         values = _key(TrashRequest(topic_id=str(KafkaUuid.ZERO)))
         values |= {"name": name, "with_finished": with_finished}
         while rows := await self._database.rows(_LIST, values):
@@ -145,6 +153,14 @@ class SqlTrashRequests:
             values |= {"topic_id": rows[-1].topic_id, "new_name": rows[-1].new_name}
 
     async def submit(self, given: TrashRequest) -> TrashRequest:
+        """Stores a request as due, and returns it. A restore first reserves its new topic.
+
+        If the same restore is still open, that request is returned unchanged.
+
+        Raises:
+            PreconditionError: Another open restore has the same source topic or the same new name.
+        """
+
         async def work(connection: AsyncConnection) -> TrashRequest:
             await change_log.begin(connection)
             await check_not_recovering(connection)
@@ -157,7 +173,7 @@ class SqlTrashRequests:
                     reason=ErrorReason.NOT_READY,
                 )
             earlier, request = await _read(connection, given), _copy(given)
-            if (restore := request.restore).name:
+            if (restore := request.restore).name:  # An erasure has no new name.
                 if earlier.revision and not earlier.is_finished:
                     return earlier
                 asked = Reservation(restore.name, request.topic_id, restore.min_partitions)
@@ -173,19 +189,27 @@ class SqlTrashRequests:
         return request
 
     async def update(self, given: TrashRequest) -> TrashRequest:
-        is_ready = bool(given.restore.partitions) and not given.restore.is_served
+        """Stores a storage service's progress on a request, which renews its lease, and returns the request.
+
+        The first update that reports a restore's partitions creates the new topic. The restore
+        fails instead if its reserved topic has been erased meanwhile.
+
+        Raises:
+            ConcurrentUpdateError: The request's revision is not the stored one.
+        """
+        is_ready_to_serve = bool(given.restore.partitions) and not given.restore.is_served
 
         async def work(connection: AsyncConnection) -> TrashRequest:
-            if is_ready:
+            if is_ready_to_serve:
                 await change_log.begin(connection)
             await check_not_recovering(connection)
             earlier, request = await _read(connection, given), _copy(given)
             if not earlier.revision or earlier.revision != given.revision:
                 raise ConcurrentUpdateError("the request was replaced, or another service has it")
             request.is_due = False
-            if unserved_id := _unserved_id(request):
-                if not await connection.scalar(IS_RESERVED, {"topic_id": unserved_id}):
-                    options = f"--topic-id={from_uuid(unserved_id)} --heal"
+            if reserved_id := _unserved_id(request):
+                if not await connection.scalar(IS_RESERVED, {"topic_id": reserved_id}):
+                    options = f"--topic-id={from_uuid(reserved_id)} --heal"
                     _fail(
                         request,
                         f"topic {request.restore.name!r} was erased from the trash during its "
@@ -193,22 +217,23 @@ class SqlTrashRequests:
                         f"{shell_arguments(request.restore.name, 'N', options=options)}` removes "
                         "what is left of partition N",
                     )
-                elif is_ready:
-                    await self._serve(connection, request, unserved_id)
+                elif is_ready_to_serve:
+                    await self._serve(connection, request, reserved_id)
             await _save(connection, request)
             return request
 
         request = await self._database.write_contended(work)
-        if is_ready:
+        if is_ready_to_serve:
             self._signal.changed(CLUSTER)
         return request
 
     async def _serve(
         self, connection: AsyncConnection, request: TrashRequest, topic_id: uuid.UUID
     ) -> None:
-        """Creates the topic for broker nodes.
+        """Makes a restore's new topic available, and records its gaps as accepted.
 
-        Read replicas of Apache Kafka only need the request to say that it is served.
+        For broker nodes it creates the topic, and fails the request if that is refused. Read
+        replicas of Apache Kafka only need the request to say that it is served.
         """
         restore = request.restore
         if not restore.target.kafka_cluster_id:
@@ -234,6 +259,7 @@ def _copy(request: TrashRequest) -> TrashRequest:
 
 
 def _unserved_id(request: TrashRequest) -> uuid.UUID | None:
+    """Returns the id of a restore's new topic until it is served, and otherwise None."""
     topic_id = "" if request.restore.is_served else request.restore.target.topic_id
     return to_uuid(KafkaUuid.parse(topic_id)) if topic_id else None
 
@@ -248,18 +274,29 @@ def _fail(request: TrashRequest, cause: str) -> None:
 async def _not_owed(
     connection: AsyncConnection, request: TrashRequest
 ) -> AsyncIterator[MissingOffsets]:
-    """Yields the offsets whose loss was accepted, and those that restores have taken without raising the kept start."""
+    """Yields the offsets of the request's topic that the trash is not expected to have.
+
+    They are the gaps that were accepted, and the offsets that earlier partial restores have taken
+    out of the trash without raising the kept start.
+    """
     for gap in await connection.execute(_ACCEPTED, _key(request)):
         yield MissingOffsets(**gap._asdict())
-    for stored in await connection.scalars(text(_OF_TOPIC), _key(request)):
-        restore = TrashRequest.FromString(stored).restore
+    for serialized in await connection.scalars(text(_OF_TOPIC), _key(request)):
+        restore = TrashRequest.FromString(serialized).restore
         if not (restore.is_served and restore.is_partial):
             continue
-        for held in restore.partitions:
-            number, whole = held.partition, range(held.start_offset, held.end_offset + 1)
-            gaps = (e for e in restore.gaps if e.partition == number)
-            for e in without([whole], (range(gap.start_offset, gap.end_offset) for gap in gaps)):
-                yield MissingOffsets(partition=number, start_offset=e.start, end_offset=e.stop)
+        for restored in restore.partitions:
+            partition, restored_offsets = (
+                restored.partition,
+                range(restored.start_offset, restored.end_offset + 1),
+            )
+            gaps = (part for part in restore.gaps if part.partition == partition)
+            for part in without(
+                [restored_offsets], (range(gap.start_offset, gap.end_offset) for gap in gaps)
+            ):
+                yield MissingOffsets(
+                    partition=partition, start_offset=part.start, end_offset=part.stop
+                )
 
 
 async def _read(connection: AsyncConnection, request: TrashRequest) -> TrashRequest:

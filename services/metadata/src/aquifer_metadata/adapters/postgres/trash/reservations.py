@@ -1,4 +1,9 @@
-"""Reserves the topics that receive segments from the trash."""
+"""Reserves the topics that receive segments from the trash.
+
+A restore moves the deleted records of a *source* topic into a new topic. Until the restore is
+complete, that topic is only *reserved*. For broker nodes, the reservation is an entry of the trash;
+for Apache Kafka, whose restored topics only read replicas serve, it is a row of `kafka_topic`.
+"""
 
 import json
 from collections.abc import Callable, Sequence
@@ -132,7 +137,13 @@ class SqlReservations:
     trace_id: Callable[[], str]
 
     async def reserve_within(self, asked: Reservation, connection: AsyncConnection) -> Reserved:
-        """Reserves the id of a topic that is to get another topic's segments. A repeated call returns the same id."""
+        """Reserves the id of a new topic that is to receive another topic's segments.
+
+        It runs in the caller's transaction. A repeated call returns the same id.
+
+        Raises:
+            AlreadyExistsError: A topic has the new name.
+        """
         check_topic_name(name := asked.name)
         check_new_name(NewTopic(name=name))
         changes = await change_log.begin(connection)
@@ -152,6 +163,11 @@ class SqlReservations:
     async def _for_nodes(
         self, connection: AsyncConnection, values: dict[str, Any], least: int
     ) -> Any:
+        """Reserves a topic for broker nodes as an entry of the trash, and returns its id.
+
+        `values` has the new topic's `name` and proposed `topic_id`, and the id of its `source`. The
+        topic gets as many partitions as the source, but no fewer than `least`.
+        """
         if await connection.scalar(STATE_IN_USE):
             raise wrong_backend(
                 "restoring segments needs their metadata in PostgreSQL, but the cluster uses the metadata topic;"
@@ -180,12 +196,19 @@ class SqlReservations:
         return await connection.scalar(_FOR_NODES, values)
 
     async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool:
+        """Records consecutive segments of one partition of a reserved topic as finished.
+
+        Returns False if the topic is not reserved, or if the segments do not continue the
+        partition.
+        """
         where, reason = segments[0].topic_id_partition, "restored from the trash"
         append = partial(append_finished, now_ms=self.clock.now_ms(), trace_id=self.trace_id())
 
         async def work(connection: AsyncConnection) -> bool:
-            is_own = await connection.scalar(IS_RESERVED, {"topic_id": to_uuid(where.topic_id)})
-            return bool(is_own and await append(connection, [segments], reason=reason))
+            is_reserved = await connection.scalar(
+                IS_RESERVED, {"topic_id": to_uuid(where.topic_id)}
+            )
+            return bool(is_reserved and await append(connection, [segments], reason=reason))
 
         if is_recorded := await self.database.write(work):
             self.signal.changed(partition_signal(where))
