@@ -116,7 +116,7 @@ async def remove_partitions(
     """Removes the partitions of deleted topics, and marks their remote partitions for deletion.
 
     `names` maps each topic's id to its name. A topic is marked if it has remote partitions in the
-    database, or is among `tiered`, the topics that are configured for tiering.
+    database, or is among `tiered`, the topics whose configs say that they may have remote data.
     """
     if not names:
         return

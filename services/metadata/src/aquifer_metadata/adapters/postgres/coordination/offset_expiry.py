@@ -1,4 +1,11 @@
-"""Finds and deletes committed offsets that are due; see `aquifer_core.cluster_metadata.offset_expiry`."""
+"""Finds and deletes the committed offsets of groups that are due to expire.
+
+An offset is *due* once its retention (its own, or else the default) has passed since both its
+commit and the start of its retention. An *unstarted* offset has no such start yet, and gets one at
+its group's next expiry. A *left-over* offset belongs to a deleted topic.
+`aquifer_core.cluster_metadata.offset_expiry` has the values that coordinators exchange with this
+module.
+"""
 
 import asyncio
 from collections.abc import Collection
@@ -56,8 +63,9 @@ _HAS_PENDING: Final = exists().where(
 class DueOffsetFinder:
     """Lists the offsets that are due, without scanning all offsets for each call.
 
-    One scan finds the groups and topics whose offsets can become due within an hour. Until then
-    only they, and those with new commits, are read. All brokers share the scan.
+    One scan finds the *candidates*: the pairs of group and topic whose offsets can become due
+    within an hour. Until then only the candidates are read, and the pairs that change marks show to
+    have new commits. All brokers share the scan.
     """
 
     def __init__(self, database: Database) -> None:
@@ -84,7 +92,13 @@ class DueOffsetFinder:
             return await self._database.snapshot(work)
 
     async def _refresh(self, connection: AsyncConnection, time_ms: int, retention_ms: int) -> None:
+        """Brings the candidates up to date for an expiry at `time_ms` with this default retention.
+
+        Only the changed pairs are read again, unless the last scan does not cover these arguments
+        or the changes are unknown. Then all offsets are scanned.
+        """
         is_covered = time_ms <= self._until_ms and retention_ms >= self._retention_ms
+        # An empty cursor gives no marks (None), and so causes a full scan.
         cursor, marks = await changes_since(
             connection, self._cursor if is_covered else "", [Subject.OFFSETS]
         )
@@ -103,6 +117,7 @@ async def _keys(connection: AsyncConnection, query: Select[Any]) -> set[Mark]:
 
 
 def _is_among(keys: Collection[Mark]) -> ColumnElement[bool]:
+    """Returns the SQL condition that an offset's group and topic are among `keys`."""
     named = func.unnest(
         literal([key.group_id for key in keys], ARRAY(ClientText)),
         literal([key.topic for key in keys], ARRAY(Text)),
@@ -111,7 +126,10 @@ def _is_among(keys: Collection[Mark]) -> ColumnElement[bool]:
 
 
 def _due_query(expiry_time_ms: int, retention_ms: int, after: DueOffsets | None) -> Select[Any]:
-    """Selects the fields of `DueOffsets`, sorted by group and topic."""
+    """Returns the query for each group and topic with an offset that is due, unstarted or left over.
+
+    It selects the fields of `DueOffsets`, sorted by group and topic, starting behind `after`.
+    """
     flags = {
         "by_default_retention": _by_default_retention(expiry_time_ms, retention_ms),
         "by_own_retention": _by_own_retention(expiry_time_ms),
@@ -125,9 +143,10 @@ def _due_query(expiry_time_ms: int, retention_ms: int, after: DueOffsets | None)
 
 
 async def expire(connection: AsyncConnection, group_id: str, expiry: OffsetExpiry) -> int:
-    """Deletes a group's expired offsets and returns their number.
+    """Deletes a group's expired and left-over offsets, and returns their number.
 
-    A concurrent commit wins, because its row is checked again.
+    An offset stays if a transaction has one pending for its partition. A concurrent commit wins,
+    because its row is checked again. The retention of the group's unstarted offsets starts now.
     """
     is_due = or_(
         _by_default_retention(expiry.expiry_time_ms, expiry.retention_ms),
@@ -146,8 +165,9 @@ async def expire(connection: AsyncConnection, group_id: str, expiry: OffsetExpir
 
 
 def _unlocked(group_id: str, condition: ColumnElement[bool]) -> ColumnElement[bool]:
-    """Matches the group's rows that meet a condition and are not locked, so that expiry cannot
-    deadlock with a commit.
+    """Returns the SQL condition for the group's rows that meet `condition` and are not locked.
+
+    Skipping locked rows keeps expiry from deadlocking with a commit.
     """
     key = (_OFFSET.topic, _OFFSET.partition)
     of_group = _OFFSET.group_id == group_id

@@ -1,6 +1,7 @@
-"""Stages the group offsets of transactions, and commits or drops them with each decision.
+"""Stages the group offsets of transactions, and commits or drops them when a transaction is decided.
 
-Each function takes a batch.
+A staged offset is *pending*: it becomes the group's offset only if its transaction commits. Each
+function handles a batch of transactions.
 """
 
 from collections.abc import Mapping, Sequence
@@ -84,8 +85,8 @@ ON CONFLICT (group_id, topic, partition) DO UPDATE SET
   retention_ms = NULL,
   topic_id = excluded.topic_id
 """
-# Of two transactions with an offset of one partition, the later offset wins. It returns those of
-# topics that were deleted meanwhile.
+# Of two transactions with an offset of one partition, the later offset wins. The statement returns
+# the committed offsets of topics that were deleted meanwhile.
 _RESOLVE: Final = text(f"""
 WITH decided AS (
   DELETE FROM pending_group_offset
@@ -139,46 +140,53 @@ class Staging(NamedTuple):
 async def stage(
     connection: AsyncConnection, stagings: Sequence[Staging]
 ) -> list[bool | InvalidRequestError]:
-    """Stores the offsets of the producers whose transactions are ongoing and take offsets, and
-    returns which those are.
+    """Stores the offsets of several TxnOffsetCommits as pending, and returns a result for each.
+
+    The result is True if the offsets were stored, and False if the producer has no ongoing
+    transaction that includes offsets. It is an error if the transaction then has too many offsets,
+    in which case the caller must roll back.
     """
     ids = sorted({each.transactional_id for each in stagings})
     locked = await connection.execute(_LOCK_ONGOING, {"ids": ids})
     ongoing = {(row.id, ProducerIdentity(*row.producer)) for row in locked}
-    latest = {
+    latest_offsets = {
         (each.transactional_id, each.group_id, offset.topic, offset.partition): offset
         for each in stagings
         if (each.transactional_id, each.producer) in ongoing
         for offset in each.offsets
     }
-    counts: dict[str, int] = {}
-    if latest:
-        offsets = latest.values()
+    pending_counts: dict[str, int] = {}
+    if latest_offsets:
+        offsets = latest_offsets.values()
         columns = {
-            "ids": [transactional_id for transactional_id, *_ in latest],
-            "group_ids": [group_id for _, group_id, *_ in latest],
+            "ids": [transactional_id for transactional_id, *_ in latest_offsets],
+            "group_ids": [group_id for _, group_id, *_ in latest_offsets],
             "topic_ids": [to_uuid(each.topic_id) if each.topic_id else None for each in offsets],
             **{name: [getattr(each, name) for each in offsets] for name in _STAGED_FIELDS},
         }
         await connection.execute(_STAGE, columns)
-        counts = dict((await connection.execute(_COUNT, {"ids": ids})).all())
+        pending_counts = dict((await connection.execute(_COUNT, {"ids": ids})).all())
     return [
         (each.transactional_id, each.producer) in ongoing
-        and _within_limit(counts.get(each.transactional_id, 0))
+        and _within_limit(pending_counts.get(each.transactional_id, 0))
         for each in stagings
     ]
 
 
 def _within_limit(count: int) -> bool | InvalidRequestError:
+    """Returns True if a transaction may have this many pending offsets, and otherwise the refusal."""
     return count <= TRANSACTION_OFFSETS.most or TRANSACTION_OFFSETS.refusal(count)
 
 
 async def resolve(connection: AsyncConnection, decisions: Mapping[str, bool]) -> None:
-    """Commits or drops the pending offsets of transactional ids.
+    """Commits or drops the pending offsets of transactions. `decisions` has True for each id that commits.
 
-    Call it after the statement that has locked their rows.
+    Call it after the statement that has locked the transactions' rows. A committed offset of a
+    topic that was deleted meanwhile is saved with that topic in the trash.
     """
     committed = [key for key, is_commit in decisions.items() if is_commit]
-    if left := await connection.scalar(_RESOLVE, {"ids": list(decisions), "committed": committed}):
+    if of_deleted_topics := await connection.scalar(
+        _RESOLVE, {"ids": list(decisions), "committed": committed}
+    ):
         for statement in _RESOLVE_LEFT:
-            await connection.execute(statement, {"left": left})
+            await connection.execute(statement, {"left": of_deleted_topics})

@@ -1,4 +1,4 @@
-"""Producer ids."""
+"""Allocates blocks of producer ids."""
 
 from sqlalchemy import BigInteger, cast, func, update
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -15,9 +15,10 @@ class SqlProducerIdStore:
         self._database = database
 
     async def allocate_producer_ids(self, count: int) -> int:
+        """Reserves `count` consecutive producer ids, and returns the first."""
         block = producer_id_block.c
-        # Logs remember producer ids. With the clock as a floor, a new or rolled back database does
-        # not issue them again.
+        # Logs remember producer ids. No id is below the current time in microseconds, so that a new
+        # or rolled back database does not issue the same ids again.
         micros = cast(func.extract("epoch", func.now()) * 1_000_000, BigInteger)
         statement = (
             update(producer_id_block)

@@ -1,4 +1,10 @@
-"""Transaction coordinator state and pending group offsets."""
+"""Stores the state of transaction coordinators, and the group offsets that transactions have pending.
+
+Each transactional id has one row with a version, and a write succeeds only if it is based on the
+stored version. Version 0 means that the id is not stored yet. A coordinator *takes over* an id by
+raising its coordinator epoch and version. Concurrent writes of one kind share a database
+transaction.
+"""
 
 import itertools
 from collections.abc import AsyncIterator, Sequence
@@ -141,23 +147,32 @@ class SqlTransactionLog:
         return list(map(states.get, transactional_ids))
 
     async def put(self, transaction: Transaction) -> Stored:
-        expected, key = transaction.version, transaction.transactional_id
-        if not expected:
-            written = await self._creations.write(transaction, None)
+        """Stores a transaction if the stored state still has `transaction.version`, and returns the new version.
+
+        Storing a prepared state also commits or drops the transaction's pending offsets,
+        atomically.
+
+        Raises:
+            ConcurrentUpdateError: The stored state has another version.
+        """
+        expected_version, transactional_id = transaction.version, transaction.transactional_id
+        if not expected_version:
+            new_version = await self._creations.write(transaction, None)
         else:
             is_replaced = await (
                 self._decisions.write(transaction, None)
                 if _resolves_offsets(transaction)
                 else self._updates.replace(_next_row(transaction))
             )
-            written = expected + 1 if is_replaced else None
-        if written is None:
+            new_version = expected_version + 1 if is_replaced else None
+        if new_version is None:
             raise ConcurrentUpdateError(
-                f"transactional id {key!r} is no longer at version {expected}"
+                f"transactional id {transactional_id!r} is no longer at version {expected_version}"
             )
-        return Stored(written)
+        return Stored(new_version)
 
     async def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:
+        """Yields all transactions, or only the unfinished ones, in pages sorted by transactional id."""
         query = select(transaction_log).order_by(_COLUMNS.transactional_id).limit(_PAGE_SIZE)
         if unfinished_only:
             query = query.where(text(UNFINISHED_TRANSACTION))
@@ -169,6 +184,7 @@ class SqlTransactionLog:
             after = rows[-1].transactional_id
 
     async def expire(self, updated_before_ms: int) -> None:
+        """Deletes, in batches, the ids without an unfinished transaction that were last updated before a time."""
         while (
             await self._database.execute(_EXPIRE, {"before_ms": updated_before_ms}) >= _EXPIRY_BATCH
         ):
@@ -182,6 +198,7 @@ class SqlTransactionLog:
         offsets: Sequence[GroupOffset],
         coordination: Coordination,
     ) -> bool:
+        """Stores a transaction's pending offsets. Returns False if no ongoing transaction takes them."""
         staging = Staging(transactional_id, producer, group_id, offsets)
         return await self._stagings.write(staging, coordination, rows=len(offsets))
 
@@ -195,12 +212,17 @@ class SqlTransactionLog:
     async def _decide(
         self, connection: AsyncConnection, decided: Sequence[Transaction]
     ) -> list[bool]:
+        """Stores prepared states, and commits or drops the pending offsets of those that were stored.
+
+        Returns for each transaction whether it was stored, which needs its version to be current.
+        """
         replaced = await self._updates.replace_in(connection, map(_next_row, decided))
         decisions = {
             each.transactional_id: each.phase is TransactionPhase.PREPARE_COMMIT
             for each in itertools.compress(decided, replaced)
         }
-        # A separate statement sees the offsets whose row lock the update has waited for.
+        # The update may have waited for a writer that was staging offsets. Only a separate statement
+        # sees those offsets.
         await resolve(connection, decisions)
         return replaced
 
@@ -208,20 +230,27 @@ class SqlTransactionLog:
 async def _take_over(
     connection: AsyncConnection, ids: Sequence[str]
 ) -> list[Transaction | ConcurrentUpdateError | None]:
-    """Of two takeovers of one id, the earlier is refused. Two coordinators must never have the same epoch."""
-    places = {key: place for place, key in enumerate(ids)}
-    rows = await _TAKE_OVER.rows(connection, {"ids": sorted(places)})
+    """Takes over transactional ids, and returns the new state of each, or None if it is not stored.
+
+    If an id occurs twice in the batch, the earlier request gets an error, because two coordinators
+    must never have the same epoch.
+    """
+    last_index_of = {transactional_id: index for index, transactional_id in enumerate(ids)}
+    rows = await _TAKE_OVER.rows(connection, {"ids": sorted(last_index_of)})
     states = {row.transactional_id: transaction_from_row(row) for row in rows}
     return [
-        states.get(key)
-        if places[key] == place
-        else ConcurrentUpdateError(f"transactional id {key!r} was taken over again")
-        for place, key in enumerate(ids)
+        states.get(transactional_id)
+        if last_index_of[transactional_id] == index
+        else ConcurrentUpdateError(f"transactional id {transactional_id!r} was taken over again")
+        for index, transactional_id in enumerate(ids)
     ]
 
 
 async def _create(connection: AsyncConnection, new: Sequence[Transaction]) -> list[int | None]:
-    """Returns the first version of each id, or None if it exists."""
+    """Inserts new transactional ids, and returns the first version of each, or None if it exists.
+
+    If an id occurs twice in the batch, only the first succeeds. The database chooses the versions.
+    """
     rows: dict[str, dict[str, Any]] = {}
     for transaction in new:
         values = rows.setdefault(transaction.transactional_id, transaction_values(transaction))

@@ -1,4 +1,4 @@
-"""Updates many rows in one statement, and group commit of conditional single-row updates."""
+"""Updates many rows in one statement, and lets concurrent conditional updates share one commit."""
 
 import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -27,12 +27,16 @@ WHERE {key} AND ({condition}) RETURNING batch.number
 def update_of_rows(
     table: Table, *, condition: str = "true", keep: Collection[str] = (), counter: str = ""
 ) -> TextClause:
-    """Replaces rows by primary key with those in the JSON array `:rows`, except for the columns to
-    `keep`.
+    """Returns a statement that replaces rows by primary key with those in the JSON array `:rows`.
 
-    `condition` is SQL that compares the rows `stored` and `given`. `counter` is a column of the
-    primary key that changes, and that only `condition` compares. Returns the positions of the
-    replaced rows, from 1.
+    The statement returns the positions in the array, from 1, of the rows that it has replaced.
+
+    Args:
+        condition: SQL that compares the rows `stored` and `given`. A row is replaced only if it
+            holds.
+        keep: The columns that are left unchanged.
+        counter: A column of the primary key that the update changes. It is not used to find the
+            row, and only `condition` compares it.
     """
     equals = '"{0}" = given."{0}"'.format
     key = [column.name for column in table.primary_key if column.name != counter]
@@ -53,7 +57,10 @@ class BatchedUpdate:
     def __init__(
         self, database: Database, table: Table, condition: str, *, counter: str = ""
     ) -> None:
-        """`condition` and `counter` are those of `update_of_rows`."""
+        """A row is replaced only if the SQL `condition` holds for the rows `stored` and `given`.
+
+        `counter` names a column of the primary key that updates change, if there is one.
+        """
         self._database = database
         self._client_texts = {
             column.name: column.type for column in table.c if isinstance(column.type, ClientText)
@@ -66,19 +73,21 @@ class BatchedUpdate:
         )
 
     async def replace(self, row: Mapping[str, Any]) -> bool:
-        """Returns True once the row is durable. Of several updates of a row in one batch, at most one succeeds.
+        """Replaces a row if the condition holds, and returns True once the new row is durable.
 
-        After False, read the row again: an interrupted batch is repeated, and its first attempt may have committed.
+        Of several updates of a row in one batch, at most one succeeds. After False, read the row
+        again: an interrupted batch is repeated, and its first attempt may have committed.
         """
         return await self._batcher.answer(self._encoded(row))
 
     async def replace_in(
         self, connection: AsyncConnection, rows: Iterable[Mapping[str, Any]]
     ) -> list[bool]:
-        """Replaces rows within the caller's transaction, and returns which it has."""
+        """Replaces rows within the caller's transaction, and returns for each whether it was replaced."""
         return await self._update(list(map(self._encoded, rows)), connection)
 
     def _encoded(self, row: Mapping[str, Any]) -> str:
+        """Returns a row as JSON, with its `ClientText` columns in their stored form."""
         dialect = self._database.engine.dialect
         texts = {
             name: kind.process_bind_param(row[name], dialect)

@@ -120,24 +120,33 @@ class Changes(NamedTuple):
 async def changes_since(
     connection: AsyncConnection, cursor: str, subjects: Collection[Subject]
 ) -> Changes:
-    """Returns the changes after a cursor, which is empty at first. Call it inside `Database.snapshot`."""
+    """Returns the marks of these subjects since a cursor, and the cursor for the next call.
+
+    The marks are None if anything may have changed: the cursor is empty (as at first), is from
+    another history of the database, or is older than the marks that were pruned. Call this inside
+    `Database.snapshot`.
+    """
     current: str = await connection.scalar(_NOW)
+    # A cursor is "history/xmin:xmax:running", a hash of the database's identity and a snapshot.
     before, now = _CURSOR.fullmatch(cursor), _CURSOR.fullmatch(current)
     if before is None or now is None:
         return Changes(current, None)
-    (history, oldest, following, running), (own_history, _, until, _) = (
+    (
+        (cursor_history, cursor_xmin, cursor_xmax, cursor_running_xids),
+        (current_history, _, current_xmax, _),
+    ) = (
         before.groups(""),
         now.groups(""),
     )
-    if history != own_history or int(following) > int(until):
+    if cursor_history != current_history or int(cursor_xmax) > int(current_xmax):
         return Changes(current, None)
-    if await connection.scalar(_IS_VOID, {"oldest": int(oldest), "until": int(until)}):
+    if await connection.scalar(_IS_VOID, {"oldest": int(cursor_xmin), "until": int(current_xmax)}):
         return Changes(current, None)
     values = {
         "subjects": list(map(str, subjects)),
-        "next": int(following),
-        "until": int(until),
-        "running": [int(xid) for xid in running.split(",") if xid],
+        "next": int(cursor_xmax),
+        "until": int(current_xmax),
+        "running": [int(xid) for xid in cursor_running_xids.split(",") if xid],
     }
     marks = defaultdict[Subject, set[Mark]](set)
     for subject, group_id, topic in await connection.execute(_MARKS, values):
@@ -150,16 +159,21 @@ class MarkPruner:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._below: int | None = None
+        self._previous_oldest_xid: int | None = None
 
     async def prune(self) -> None:
-        """Deletes the marks of the transactions that had ended by the previous call, or else by now.
+        """Deletes the marks of the transactions that had ended by the previous call.
 
-        A service that keeps restarting therefore prunes too, at the cost of one full read for each holder of a cursor.
+        The first call deletes those of all transactions that have ended by now. A service that
+        keeps restarting therefore prunes too, at the cost of one full read for each holder of a
+        cursor.
         """
-        oldest = await self._database.scalar(_OLDEST_RUNNING)
-        values = {"subjects": list(map(str, Subject)), "below": min(self._below or oldest, oldest)}
+        oldest_running_xid = await self._database.scalar(_OLDEST_RUNNING)
+        values = {
+            "subjects": list(map(str, Subject)),
+            "below": min(self._previous_oldest_xid or oldest_running_xid, oldest_running_xid),
+        }
         pruned = _PRUNED_AT_ONCE
         while pruned >= _PRUNED_AT_ONCE:
             pruned = await self._database.write(lambda session: session.scalar(_PRUNE, values))
-        self._below = oldest
+        self._previous_oldest_xid = oldest_running_xid

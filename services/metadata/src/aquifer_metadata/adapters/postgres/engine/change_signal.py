@@ -45,8 +45,12 @@ def partition_signal(tip: TopicIdPartition) -> str:
 class ChangeSignal:
     """Carries hints about changes between the replicas of the service.
 
+    A hint is a *key* that names what has changed. The key `_ANY` means that anything may have
+    changed.
+
     Attributes:
-        is_listening: The other replicas' hints arrive. They do not behind a transaction pooler, or during an outage.
+        is_listening: The other replicas' hints arrive. They do not behind a transaction pooler, or
+            during an outage.
     """
 
     def __init__(self, database: Database) -> None:
@@ -83,7 +87,7 @@ class ChangeSignal:
         return Subscription(self._waiting, key)
 
     def follow(self, follower: Callable[[str], None]) -> None:
-        """Calls a function with the key of every change that is signalled. It must poll for the missed ones."""
+        """Calls `follower` with the key of each signalled change. It must also poll for missed changes."""
         self._followers.append(follower)
 
     async def poll_with(self, loop: SupervisedLoop) -> None:
@@ -95,6 +99,7 @@ class ChangeSignal:
             await self._stack.enter_async_context(loop)
 
     def _wake(self, keys: Iterable[str]) -> None:
+        """Wakes this process's subscribers of the keys, and tells its followers."""
         for key in keys:
             if key == _ANY:
                 self._wake_everybody()
@@ -111,6 +116,10 @@ class ChangeSignal:
             self._poll.wake()
 
     async def _send(self) -> None:
+        """Sends the unsent keys in one notification, after a short pause in which more can gather.
+
+        If they do not fit in a notification, `_ANY` is sent instead.
+        """
         if not self._unsent:
             return
         await asyncio.sleep(max(_GATHER_S, self._sent_s + _PAUSE_S - time.monotonic()))
@@ -122,6 +131,7 @@ class ChangeSignal:
         await self._database.notify(CHANNEL, payload)
 
     async def _listen(self) -> None:
+        """Follows the other replicas' notifications until the connection fails."""
         try:
             await self._follow_notifications()
         except psycopg.OperationalError as error:
@@ -133,6 +143,10 @@ class ChangeSignal:
             self.is_listening = False
 
     async def _follow_notifications(self) -> None:
+        """Listens on a connection of its own, and wakes the subscribers of each notified key.
+
+        Behind a transaction pooler it cannot listen, and waits until it is cancelled.
+        """
         async with await self._database.connector.connect(autocommit=True) as connection:
             if await detect_pooler(connection, self._database.options.pooling):
                 # LISTEN would stay on a server connection that other clients reuse.
@@ -146,7 +160,7 @@ class ChangeSignal:
                 )
             )
             self.is_listening = True
-            # Notifications sent while disconnected are lost.
+            # Notifications sent while disconnected are lost, so every subscriber must look.
             self._wake([_ANY])
             async for notification in connection.notifies():
                 self._wake(notification.payload.split())

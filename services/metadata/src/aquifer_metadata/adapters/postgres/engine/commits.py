@@ -30,10 +30,10 @@ SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() A
 
 
 class Commits:
-    """Finishes the commits whose callers were cancelled.
+    """Finishes the commits whose callers were cancelled (*abandoned* commits).
 
-    Each keeps its place in the pool while PostgreSQL waits for a standby, which bounds the sessions
-    that a long outage leaves waiting.
+    Each abandoned commit keeps its connection while PostgreSQL waits for a standby. The pool's size
+    therefore bounds the sessions that a long outage leaves waiting.
 
     Attributes:
         waits: How long commits take.
@@ -49,8 +49,10 @@ class Commits:
     async def run[T](
         self, commit: Awaitable[T], connection: AsyncConnection, release: AsyncExitStack
     ) -> T:
-        """Awaits a commit. If the caller is cancelled, takes over `release`, which returns the
-        connection to the pool.
+        """Awaits a commit, which continues in the background if the caller is cancelled.
+
+        `release` has the callbacks that return the connection to the pool. After a cancellation
+        they are taken from the caller, and run once the commit has ended.
         """
 
         async def committed() -> T:
@@ -75,6 +77,11 @@ class Commits:
     async def _finish(
         self, running: asyncio.Task[Any], connection: AsyncConnection, release: AsyncExitStack
     ) -> None:
+        """Waits for an abandoned commit, and then releases its connection.
+
+        After the timeout it keeps waiting only while some commit waits for a standby. Otherwise it
+        closes the connection's socket, which does not cancel the commit.
+        """
         async with release:
             try:
                 await asyncio.wait([running], timeout=self._timeout_s)

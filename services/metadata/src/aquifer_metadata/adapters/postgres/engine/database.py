@@ -1,4 +1,10 @@
-"""Connection pool, transactions and retries during PostgreSQL outages."""
+"""Provides the connection pool, transactions, and retries during PostgreSQL outages.
+
+*Work* is a function that runs statements on a connection. A *server run* identifies one run of one
+PostgreSQL server, so it changes with a restart or a failover. Results from a former server run are
+discarded. A connection is *pooled* if it goes through a transaction pooler such as PgBouncer, where
+each transaction may reach another server.
+"""
 
 import asyncio
 import copy
@@ -144,6 +150,7 @@ class _Seen:
     other are discarded.
     """
     answers: int = 0
+    """How often a server's result was checked and accepted."""
     former_answers: int = 0
     """The value of `answers` when `server_run` last changed."""
     is_pooled: bool = False
@@ -229,7 +236,11 @@ class Database(AbstractAsyncContextManager["Database"]):
 
     @property
     def connections_opened(self) -> int:
-        """A count. While it is unchanged and `is_pooled` is false, statements reach the same run of the same server."""
+        """How many connections were opened so far.
+
+        While this is unchanged and `is_pooled` is false, statements reach the same run of the same
+        server.
+        """
         return self._seen.connections_opened
 
     @property
@@ -258,6 +269,7 @@ class Database(AbstractAsyncContextManager["Database"]):
         return guarded
 
     async def __aexit__(self, *exc_info: object) -> None:
+        """Ends the detached work and the abandoned commits, and closes all connections."""
         self._lifetime.is_over = True
         await self._detached.close()
         self._pool.close()
@@ -272,7 +284,10 @@ class Database(AbstractAsyncContextManager["Database"]):
         await self.rows(text("SELECT 1"))
 
     async def probe(self) -> None:
-        """Like `ping`, unless the database has just answered another statement. It also tries a refused login again."""
+        """Checks that the database responds, unless it has just answered another statement.
+
+        If the last login was refused, this also tries to log in again.
+        """
         if self.connector.login_refusal():
             await self.connector.try_login()
         if time.monotonic() - self._seen.answered_s >= _JUST_NOW_S:
@@ -336,10 +351,10 @@ class Database(AbstractAsyncContextManager["Database"]):
         return await self._run(work, commits=True)
 
     def detach[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Starts work that may outlive its caller, who awaits it through `asyncio.shield`.
+        """Starts work in a task that may outlive its caller, who awaits it through `asyncio.shield`.
 
-        Under overload, work that ended with each caller's deadline would be repeated for ever. It
-        has six statement timeouts instead, and ends when the database is closed.
+        Under overload, work that ended with each caller's deadline would be repeated for ever. The
+        task's own deadline is six statement timeouts, and it also ends when the database is closed.
         """
 
         async def bounded() -> T:
@@ -350,7 +365,10 @@ class Database(AbstractAsyncContextManager["Database"]):
 
     @asynccontextmanager
     async def deadline(self, *, statements: int) -> AsyncIterator[None]:
-        """Ends work after that many statement timeouts, which a stalled server or proxy would not enforce.
+        """Limits the enclosed work to `statements` times the statement timeout.
+
+        The limit is enforced in this process, because a stalled server or proxy would not enforce
+        it.
 
         Raises:
             RemoteStorageUnavailableError: The time is up.
@@ -364,6 +382,11 @@ class Database(AbstractAsyncContextManager["Database"]):
     def _run[T](
         self, work: Work[T], *, transaction: Mapping[str, Any] | None = None, commits: bool = False
     ) -> Awaitable[T]:
+        """Runs work with retries, inside the guard if there is one.
+
+        `transaction` has the transaction's options; None means autocommit. `commits` marks
+        autocommit work that writes.
+        """
         run = partial(self._repeat, work, transaction=transaction, commits=commits)
         if self._guard is None:
             return run()
@@ -372,6 +395,7 @@ class Database(AbstractAsyncContextManager["Database"]):
     async def _repeat[T](
         self, work: Work[T], *, transaction: Mapping[str, Any] | None, commits: bool
     ) -> T:
+        """Attempts work until it succeeds, fails in a way that cannot be repeated, or runs out of attempts."""
         attempt = 0
         while True:
             attempt += 1
@@ -394,46 +418,58 @@ class Database(AbstractAsyncContextManager["Database"]):
     async def _attempt[T](
         self, work: Work[T], *, transaction: Mapping[str, Any] | None, commits: bool
     ) -> T:
-        committing = False
+        """Runs work once on a connection from the pool, commits it, and translates its errors.
+
+        `transaction` has the transaction's options; None means autocommit. `commits` marks
+        autocommit work that writes. Behind a pooler, all work runs in a transaction. Commits of
+        writes are shielded from cancellation.
+
+        Raises:
+            _RepeatableError: The attempt had no effect, and may be repeated. An outage after a
+                commit may have been sent is not repeatable, because the outcome is unknown.
+        """
+        may_have_committed = False
         try:
             async with AsyncExitStack() as stack:
                 with self._pool.wait():
                     await self._take_share(stack)
-                    changes = self._seen.changes
+                    pool_changes = self._seen.changes
                     connection = self._kept.take() or await self._connected()
-                stack.push_async_callback(self._release, connection, changes)
+                stack.push_async_callback(self._release, connection, pool_changes)
                 pooled = is_pooled(connection)
                 if pooled or transaction is not None:
                     await self._begin(connection, transaction or _WRITE)
-                committing = commits
+                may_have_committed = commits
                 async with _discarded_if_read_only(connection):
                     if commits and not pooled:
+                        # In autocommit mode the work is itself the commit, so all of it is shielded.
                         checked = self._unless_replaced(work, connection)
                         return await self._commits.run(checked, connection, stack)
                     result = await self._unless_replaced(work, connection)
                     if commits or transaction is _WRITE:
-                        committing = True
+                        may_have_committed = True
                         await self._commits.run(connection.commit(), connection, stack)
                         await self._check_server(connection)
                     elif pooled or transaction is not None:
-                        committing = transaction is not None
+                        may_have_committed = transaction is not None
                         await connection.commit()
                     return result
         except _FormerPrimaryError as error:
             unavailable = self._unavailable(f"the database is unavailable: {error}")
-            raise (unavailable if committing else _RepeatableError(unavailable)) from error
+            raise (unavailable if may_have_committed else _RepeatableError(unavailable)) from error
         except PoolTimeoutError as error:
             raise self._unavailable("every database connection is in use") from error
         except DBAPIError as error:
-            raise self._translated(error, committing=committing) from error
+            raise self._translated(error, committing=may_have_committed) from error
         except OSError as error:
             raise self._unavailable(f"the database cannot be reached: {error}") from error
 
     async def _begin(self, connection: AsyncConnection, transaction: Mapping[str, Any]) -> None:
-        """Prepares a transaction.
+        """Prepares a connection for a transaction with the given options.
 
-        Behind a pooler even one statement needs one, which carries the timeouts and asks its
-        server.
+        Behind a pooler even a single statement needs a transaction, which sets the timeouts and
+        finds out which server it has reached. The connection is discarded if that server is not the
+        primary.
         """
         await _make_transactional(connection, transaction)
         if is_pooled(connection):
@@ -443,8 +479,10 @@ class Database(AbstractAsyncContextManager["Database"]):
             self._seen.reach(server_run_of(connection.info))
 
     async def _unless_replaced[T](self, work: Work[T], connection: AsyncConnection) -> T:
-        """Runs work, and drops its result or its verdict if the server has turned out to be a
-        former primary meanwhile.
+        """Runs work, and then checks that its server is still the primary.
+
+        If the server is not, `_FormerPrimaryError` is raised in place of the work's result or its
+        `AquiferError`, because either may reflect outdated data.
         """
         try:
             result = await work(connection)
@@ -455,6 +493,7 @@ class Database(AbstractAsyncContextManager["Database"]):
         return result
 
     async def _check_server(self, connection: AsyncConnection) -> None:
+        """Discards the connection and raises if its server has turned read-only or was replaced."""
         if connection.invalidated:
             return
         if not is_pooled(connection) and has_turned_read_only(connection):
@@ -466,10 +505,16 @@ class Database(AbstractAsyncContextManager["Database"]):
     def _refuse_former_server(
         self, _driver: object, entry: ConnectionPoolEntry, _proxy: object
     ) -> None:
+        """Makes the pool replace a connection to a former server run when it is checked out."""
         if server_run_of(entry.info) != self._seen.server_run:
             raise DisconnectionError
 
     async def _take_share(self, release: AsyncExitStack) -> None:
+        """Waits for a slot in this object's share of the pool, and adds the slot's return to `release`.
+
+        The pool has shares only if some connections are reserved: one share for those, and one for
+        the rest.
+        """
         if self._share is None:
             return
         try:
@@ -481,6 +526,7 @@ class Database(AbstractAsyncContextManager["Database"]):
         release.callback(self._share.release)
 
     async def _connected(self) -> AsyncConnection:
+        """Checks a connection out of the pool, and leaves no socket open if that is interrupted."""
         try:
             return await self.engine.connect()
         except asyncio.CancelledError as cancelled:
@@ -504,7 +550,12 @@ class Database(AbstractAsyncContextManager["Database"]):
         self._kept.give_back_all()
 
     async def _release(self, connection: AsyncConnection, changes_before: int) -> None:
-        """Returns a connection to the pool even if the caller is cancelled, so that it does not leak."""
+        """Gives up a connection, even if the caller is cancelled, so that it does not leak.
+
+        The connection is kept briefly for the next statement if that is safe, and otherwise returns
+        to the pool. It is not kept if any connection has broken or was opened since the count
+        `changes_before`.
+        """
         # With reserved connections, callers wait on a semaphore and not in the pool, so a kept
         # connection cannot block them.
         may_keep = self._share is not None and not (self._lifetime.is_over or self._seen.is_pooled)
@@ -515,15 +566,20 @@ class Database(AbstractAsyncContextManager["Database"]):
         return self._returns.start(_close(connection, self._lifetime))
 
     def _translated(self, error: DBAPIError, *, committing: bool) -> Exception:
-        state: str | None = getattr(error.orig, "sqlstate", None)
-        if state in _CONFLICT:
+        """Returns the error to raise for a driver's error; a `_RepeatableError` if a retry is safe.
+
+        `committing` says that the work may have been committed. An unknown error is returned
+        unchanged.
+        """
+        sqlstate: str | None = getattr(error.orig, "sqlstate", None)
+        if sqlstate in _CONFLICT:
             return _RepeatableError(
                 ConcurrentUpdateError(
                     "the transaction failed repeatedly with conflicts",
                     retry_after_ms=self.options.retry_after_ms,
                 )
             )
-        if state in _SCHEMA:
+        if sqlstate in _SCHEMA:
             return PreconditionError(
                 (
                     f"the database schema does not fit this service: {describe(error.orig)}; if "
@@ -532,19 +588,19 @@ class Database(AbstractAsyncContextManager["Database"]):
                 ),
                 reason=ErrorReason.SCHEMA_MISMATCH,
             )
-        if state in _UNSTORABLE or (state is None and isinstance(error, DataError)):
+        if sqlstate in _UNSTORABLE or (sqlstate is None and isinstance(error, DataError)):
             return InvalidRequestError(
                 f"the request contains text that the database cannot store: {error.orig}"
             )
-        if state in _BUSY | _SETUP:
-            problem = "is too slow" if state in _BUSY else "rejected a statement"
+        if sqlstate in _BUSY | _SETUP:
+            problem = "is too slow" if sqlstate in _BUSY else "rejected a statement"
             return self._unavailable(f"the database {problem}: {describe(error.orig)}")
-        if not _is_outage(error, state):
+        if not _is_outage(error, sqlstate):
             return error
         unavailable = self._unavailable(f"the database is unavailable: {describe(error.orig)}")
         # The outcome of a lost COMMIT is unknown: the caller retries idempotently.
-        lost = committing and state != _READ_ONLY
-        return unavailable if lost else _RepeatableError(unavailable)
+        is_outcome_unknown = committing and sqlstate != _READ_ONLY
+        return unavailable if is_outcome_unknown else _RepeatableError(unavailable)
 
     def _unavailable(self, message: str) -> RemoteStorageUnavailableError:
         self._seen.answered_s = -inf
@@ -556,25 +612,28 @@ class Database(AbstractAsyncContextManager["Database"]):
 
 
 async def _close(connection: AsyncConnection, lifetime: _Lifetime) -> None:
-    """Returns a connection to the pool, unless that is closed.
+    """Returns a connection to the pool, or closes it if it must not be reused.
 
-    One left in pipeline mode is discarded, because its queries would seem to find no rows.
+    It is closed if the database or the driver's connection is closed, or if it was left in pipeline
+    mode, where its queries would seem to find no rows.
     """
     assert connection.sync_connection is not None
     if not connection.invalidated:
         driver: Any = connection.sync_connection.connection.driver_connection
         if lifetime.is_over or driver.closed or driver.pgconn.pipeline_status != PipelineStatus.OFF:
             await connection.invalidate()
-    # The error of a rollback would replace the caller's cancellation, and its work would be repeated.
+    # An error of the rollback would replace the caller's cancellation, so that the cancelled work
+    # would be repeated.
     with suppress(DBAPIError):
         await connection.close()
 
 
 async def _make_transactional(connection: AsyncConnection, transaction: Mapping[str, Any]) -> None:
-    """Makes a connection transactional until it is returned. Done here, not in the engine, whose
-    callers may be cancelled before they receive it.
+    """Takes a connection out of autocommit mode until it is returned to the pool.
 
-    If interrupted, the connection would otherwise be reused by callers that rely on autocommit.
+    This is not left to the engine, whose callers may be cancelled before they receive the
+    connection. If the switch is interrupted, the connection is discarded, because callers that rely
+    on autocommit would otherwise reuse it.
     """
     try:
         await connection.execution_options(**transaction)

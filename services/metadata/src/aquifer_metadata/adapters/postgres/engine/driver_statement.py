@@ -38,22 +38,25 @@ class DriverStatement:
 
     async def execute(self, connection: AsyncConnection, values: Mapping[str, Any]) -> DriverResult:
         """Runs the statement, and returns its whole result."""
-        pooled = connection.sync_connection
-        assert pooled is not None
-        driver = cast("psycopg.AsyncConnection[Sequence[Any]]", pooled.connection.driver_connection)
+        sync_connection = connection.sync_connection
+        assert sync_connection is not None
+        driver = cast(
+            "psycopg.AsyncConnection[Sequence[Any]]", sync_connection.connection.driver_connection
+        )
         # SQLAlchemy would not commit a transaction that only the driver has begun.
         if not (driver.autocommit or connection.in_transaction()):
             await connection.begin()
         self._runs += 1
-        # The driver keeps a bounded number of prepared statements, by their text.
-        plan = f" -- plan {self._runs // self._replan_runs}" if self._replan_runs else ""
-        with statement_span(pooled, self.text):
+        # The driver finds prepared statements by their text, so a new comment causes a new plan. It
+        # keeps a bounded number of them.
+        plan_comment = f" -- plan {self._runs // self._replan_runs}" if self._replan_runs else ""
+        with statement_span(sync_connection, self.text):
             try:
-                cursor = await driver.execute(self.text + plan, values, prepare=True)
+                cursor = await driver.execute(self.text + plan_comment, values, prepare=True)
                 rows = await cursor.fetchall()
                 return DriverResult(_column_names(cursor), rows)
             except psycopg.Error as error:
-                if lost := driver.closed:
+                if is_connection_lost := driver.closed:
                     await connection.invalidate(error)
                 raise DBAPIError.instance(
                     self.text,
@@ -61,8 +64,8 @@ class DriverStatement:
                     error,
                     psycopg.Error,
                     hide_parameters=True,
-                    connection_invalidated=lost,
-                    dialect=pooled.dialect,
+                    connection_invalidated=is_connection_lost,
+                    dialect=sync_connection.dialect,
                 ) from error
 
 

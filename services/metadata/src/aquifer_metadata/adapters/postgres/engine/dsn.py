@@ -26,11 +26,10 @@ _KEEPALIVE: Final = {
 
 
 def connection_parameters(dsn: str, connect_timeout_s: int) -> dict[str, Any]:
-    """Returns the DSN's parameters, plus defaults for those that neither it nor a `PG*` variable
-    sets.
+    """Returns the DSN's parameters, plus defaults for those that neither it nor a `PG*` variable sets.
 
     A server beyond loopback must use TLS unless an `sslmode` is named. libpq's own default,
-    `prefer`, silently does without.
+    `prefer`, would silently connect without TLS.
 
     Raises:
         InvalidConfigurationError: the DSN is malformed. The message never quotes it.
@@ -45,8 +44,9 @@ def connection_parameters(dsn: str, connect_timeout_s: int) -> dict[str, Any]:
         "connect_timeout": connect_timeout_s,
         "fallback_application_name": "aquifer-metadata",
     }
-    if "service" not in given:  # they would override the service file
+    if "service" not in given:  # the keepalive defaults would override the service file
         defaults |= _KEEPALIVE
+    # Values that libpq finds itself, as in the environment, win over these defaults.
     for option in psycopg.pq.Conninfo.get_defaults():
         if option.val and option.keyword.decode() in defaults:
             defaults[option.keyword.decode()] = option.val.decode()
@@ -69,6 +69,7 @@ def engine_url(parameters: Mapping[str, Any]) -> URL:
 
 
 def _needs_tls(given: Mapping[str, Any]) -> bool:
+    """Whether to require TLS: nothing has chosen an `sslmode`, and some server is not local."""
     if "sslmode" in given or os.environ.get("PGSSLMODE"):
         return False
     options = _effective_options(given)
@@ -76,14 +77,15 @@ def _needs_tls(given: Mapping[str, Any]) -> bool:
         return False
     hosts, addresses = (options.get(key, "").split(",") for key in ("host", "hostaddr"))
     servers = (address or host for host, address in zip_longest(hosts, addresses, fillvalue=""))
-    # No host means the default Unix socket.
+    # A Unix socket is local. Its name starts with "/" or "@", and no host means the default one.
     return not all(server[:1] in ("", "/", "@") or is_loopback(server) for server in servers)
 
 
 def _effective_options(given: Mapping[str, Any]) -> dict[str, str]:
     """Returns the options after libpq has added those of the service file and the environment.
 
-    Only a connection has them. The invalid option ends this one before libpq resolves or contacts a host.
+    libpq resolves them only for a connection, so one is started. An invalid `channel_binding` makes
+    it fail before libpq resolves or contacts a host.
     """
     conninfo = make_conninfo(**{**given, "channel_binding": "invalid"})
     connection = psycopg.pq.PGconn.connect_start(conninfo.encode())
@@ -98,13 +100,20 @@ def _effective_options(given: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _parse(dsn: str) -> dict[str, Any]:
+    """Parses a DSN in libpq's syntax, or else in SQLAlchemy's.
+
+    Raises:
+        InvalidConfigurationError: Neither fits. The message has libpq's complaint, without any
+            quoted text that may be the password.
+    """
     try:
         return _parse_libpq(dsn)
     except (psycopg.ProgrammingError, ValueError) as error:
         cause = str(error).strip()
     with suppress(ArgumentError, psycopg.ProgrammingError, ValueError):
         return _parse_sqlalchemy(dsn)
-    # Before an `@`, what looks like a query is part of the password.
+    # Only the name of an invalid query parameter is safe to quote, and only if no password can be
+    # in it. Before an `@`, what looks like a query is part of the password.
     if not cause.startswith("invalid URI query parameter") or re.search(r"\?.*(@|password=)", dsn):
         cause = re.sub(r'(?<= )"(?!=").*"', '"..."', cause, flags=re.DOTALL)  # may be the password
     raise InvalidConfigurationError(
@@ -115,6 +124,7 @@ def _parse(dsn: str) -> dict[str, Any]:
 
 
 def _parse_libpq(dsn: str) -> dict[str, Any]:
+    """Parses a DSN as libpq does, and raises `ValueError` for typical mistakes that libpq accepts."""
     parameters: dict[str, Any] = conninfo_to_dict(dsn)
     if not re.fullmatch(r" *\d* *(, *\d* *)*", parameters.get("port", "")):
         raise ValueError("the port is not a number")
