@@ -101,7 +101,11 @@ class _Observation:
     replication: Replication
 
     def continues(self, earlier: _Observation) -> bool:
-        """Whether every commit since an earlier, synchronous observation has waited for a standby."""
+        """Whether every commit since an earlier, synchronous observation has waited for a standby.
+
+        That holds if the same server run still requires the same standbys, and has not reloaded its
+        configuration since.
+        """
         return (
             self.replication.is_synchronous
             and self.server_run == earlier.server_run
@@ -113,11 +117,13 @@ class _Observation:
 class Durability:
     """Tells whether commits are known to survive the loss of the database's machine.
 
-    Its owner calls `poll` every `POLL_INTERVAL_S`.
+    The *basis* of that knowledge is the operator's statement, or a *proof*: the observation of the
+    server just before a commit that reached a synchronous standby. Its owner calls `poll` every
+    `POLL_INTERVAL_S`.
     """
 
     def __init__(self, database: Database, *, is_stated: bool) -> None:
-        """With `is_stated`, the operator has stated that they do."""
+        """`is_stated` means that the operator has stated that commits survive."""
         self._database = database
         self._is_stated = is_stated
         self._proof: _Observation | None = None
@@ -127,16 +133,16 @@ class Durability:
 
     @property
     def basis(self) -> Basis:
-        """What held at the last look; it costs no statement."""
+        """Why commits were known to survive at the last observation. It costs no statement."""
         if self._is_stated:
             return Basis.STATED
         return Basis.NEITHER if self._proof is None else Basis.STANDBY
 
     async def protects_commits(self) -> bool:
-        """Returns whether every commit that returned before this call is known to survive; False
-        after any error of the database.
+        """Returns whether every commit that returned before this call is known to survive.
 
-        It costs a statement only while the basis is a standby, and concurrent callers share one.
+        With a proof, this checks in one statement, which concurrent callers share, that the proof
+        still holds. Any error of the database then gives False.
         """
         if (proof := self._proof) is None:
             return self._is_stated
@@ -147,7 +153,12 @@ class Durability:
             return False
 
     async def poll(self) -> None:
-        """Notices a synchronous standby that has come or gone. Raises the errors of `Database`."""
+        """Drops a proof that has ended, and tries to obtain one if a synchronous standby is configured.
+
+        A proof needs a commit between two observations with the same synchronous configuration,
+        which must have been loaded long enough ago to be in effect. Raises the errors of
+        `Database`.
+        """
         if self._is_stated:
             return
         before = await self._observations.answer(None)
@@ -166,6 +177,7 @@ class Durability:
         return (await self._observations.answer(None)).replication.report(self.basis)
 
     async def _observe(self, callers: Sequence[None]) -> list[_Observation]:
+        """Observes the server once for a batch of callers, and drops the proof if it does not hold."""
         database = self._database.reserved
         async with database.deadline(statements=1):
             [row] = await database.fetch(_OBSERVE)

@@ -1,4 +1,8 @@
-"""Finds the partitions that changed by reading the end of the history, at a cost that follows the changes."""
+"""Finds the remote partitions that have changed, by reading the end of the segment history.
+
+The *history* is the table `remote_log_segment_event`, whose entries are numbered by a sequence. The
+cost follows the number of changes, not the number of partitions.
+"""
 
 import time
 import uuid
@@ -59,43 +63,52 @@ class _Gap(NamedTuple):
 class HistoryTail:
     """Follows the history by sequence number.
 
-    Transactions commit in another order than they take their numbers, so skipped numbers are asked
-    for again, for longer than a transaction can last. The newest entry is read again too, and is
-    gone if the database was replaced.
+    Transactions commit in another order than they take their numbers. So skipped numbers (*gaps*)
+    are asked for again, for longer than a transaction can last. The newest known entry is read
+    again too: if it is gone, the database was replaced.
     """
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._next: int | None = None
+        self._next_sequence: int | None = None
         self._newest: Entry | None = None
         self._gaps: list[_Gap] = []
 
     def forget(self) -> None:
         """Makes the next `read` start at the end of the history."""
-        self._next, self._newest, self._gaps = None, None, []
+        self._next_sequence, self._newest, self._gaps = None, None, []
 
     async def read(self) -> list[Entry] | None:
-        """Returns the entries since the last call, or None if they are unknown. After a failure, call `forget`."""
+        """Returns the entries since the last call. After a failure, call `forget`.
+
+        Returns None if they are unknown: at the first call, if the database was replaced, or if
+        there are more than `_MAX_PAGES` pages. Reading then starts again from the end of the
+        history.
+        """
         found: list[Entry] = []
         for _ in range(_MAX_PAGES):
-            if self._next is None:
+            if self._next_sequence is None:
                 break
-            entries = await self._entries(self._next)
+            entries = await self._entries(self._next_sequence)
             is_full = len(entries) == _PAGE
             if self._newest is not None:
                 if self._newest not in entries:
                     break
                 entries.remove(self._newest)
-            self._passed(entries, self._next)
+            self._advance(entries, self._next_sequence)
             found += entries
             if not is_full:
                 return found
         self.forget()
-        self._next = max(1, await self._database.scalar(_NEWEST) - _LOOK_BACK)
-        self._passed(await self._entries(self._next), self._next)
+        self._next_sequence = max(1, await self._database.scalar(_NEWEST) - _LOOK_BACK)
+        self._advance(await self._entries(self._next_sequence), self._next_sequence)
         return None
 
     async def _entries(self, following: int) -> list[Entry]:
+        """Reads one page of entries: those in the gaps, and then those from the newest known one on.
+
+        If no entry is known, the latter begin at the sequence number `following`.
+        """
         first = following if self._newest is None else self._newest.sequence
         values = {
             "firsts": [*(gap.first for gap in self._gaps), first],
@@ -104,19 +117,24 @@ class HistoryTail:
         }
         return await self._database.fetch(_ENTRIES, values)
 
-    def _passed(self, entries: list[Entry], following: int) -> None:
-        """Moves past new entries, which are in order, and leaves the numbers that they skip as gaps."""
+    def _advance(self, entries: list[Entry], following: int) -> None:
+        """Moves past new entries, and records the numbers that are still missing as gaps.
+
+        `entries` are in ascending order. `following` is the first number after those that were read
+        before. Old gaps are given up, and so are the lowest ones if there are too many.
+        """
         now_s = time.monotonic()
-        ranges = [gap for gap in self._gaps if now_s - gap.since_s < _GAP_KEPT_S]
+        open_ranges = [gap for gap in self._gaps if now_s - gap.since_s < _GAP_KEPT_S]
         if entries and entries[-1].sequence >= following:
-            self._newest, self._next = entries[-1], entries[-1].sequence + 1
-            ranges.append(_Gap(following, entries[-1].sequence, now_s))
-        seen = [entry.sequence for entry in reversed(entries)]
+            self._newest, self._next_sequence = entries[-1], entries[-1].sequence + 1
+            open_ranges.append(_Gap(following, entries[-1].sequence, now_s))
+        # Cuts the numbers that have arrived out of the ranges. Reversed, so `pop` gives the lowest.
+        arrived = [entry.sequence for entry in reversed(entries)]
         gaps = []
-        for first, last, since_s in ranges:
+        for first, last, since_s in open_ranges:
             start = first
-            while seen and seen[-1] <= last:
-                sequence = seen.pop()
+            while arrived and arrived[-1] <= last:
+                sequence = arrived.pop()
                 if sequence > start:
                     gaps.append(_Gap(start, sequence - 1, since_s))
                 start = max(start, sequence + 1)

@@ -19,11 +19,11 @@ _CHANGES_SEEN = "aquifer_changes_seen"
 
 
 def ping_idle_connections(engine: Engine) -> None:
-    """Makes the pool ping connections that have been idle for a second, or unused since another one
-    broke or was opened.
+    """Makes the pool ping a doubtful connection before it hands it out.
 
-    Connections usually break together, and a single-statement write cannot be repeated on another
-    one.
+    A connection is doubtful if it has been idle for a second, or if another one has broken or was
+    opened since its last checkout. Connections usually break together, and a single-statement write
+    cannot be repeated on another connection.
     """
     changes = 0
 
@@ -35,6 +35,7 @@ def ping_idle_connections(engine: Engine) -> None:
         used_at_s = entry.info.get(_USED_AT)
         is_suspect = entry.info.get(_CHANGES_SEEN) != changes
         entry.info[_CHANGES_SEEN] = changes
+        # A connection that was never checked in is new, and needs no test.
         if used_at_s is None or not (is_suspect or time.monotonic() - used_at_s >= _TRUSTED_S):
             return
         try:

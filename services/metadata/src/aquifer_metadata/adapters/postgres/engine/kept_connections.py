@@ -35,9 +35,9 @@ class KeptConnections:
         return connection
 
     def keep(self, connection: AsyncConnection) -> bool:
-        """Keeps a connection in autocommit mode for a moment.
+        """Keeps an idle autocommit connection for `_KEPT_S`, after which it returns to the pool.
 
-        Returns False if it has state that only the pool resets.
+        Returns False, and does not keep the connection, if it has state that only the pool resets.
         """
         used = connection.sync_connection
         if used is None or used.invalidated or used.in_transaction():

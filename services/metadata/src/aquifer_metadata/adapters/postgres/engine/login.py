@@ -21,10 +21,11 @@ class Login(ABC):
     """A source of passwords."""
 
     async def password(self, attempt: Mapping[str, Any], timeout_s: float) -> str:
-        """Returns the password for libpq's parameters of one host.
+        """Returns the password for one connection attempt, whose libpq parameters are `attempt`.
 
         Raises:
-            psycopg.OperationalError: The source has no password, or did not supply it within the time-out.
+            psycopg.OperationalError: The source has no password, or did not supply it within the
+                time-out.
         """
         try:
             async with asyncio.timeout(timeout_s):
@@ -75,11 +76,13 @@ class RdsIamTokens(Login):
         self._client: Any = None
 
     def _obtain(self, attempt: Mapping[str, Any]) -> str:
+        """Signs a token for the host, port and user of a connection attempt."""
         import botocore.session  # noqa: PLC0415 - an optional extra
         from botocore.exceptions import BotoCoreError, ClientError  # noqa: PLC0415
 
         try:
             # A client refreshes its credentials, but one that was made without any never finds them.
+            # So a client is kept only after it has signed a token.
             client = self._client or botocore.session.Session().create_client("rds", self._region)
             token: str = client.generate_db_auth_token(
                 DBHostname=_given(attempt, "host"),
@@ -100,7 +103,7 @@ def choose_login(
     """Returns the configured source of passwords; None leaves them to libpq.
 
     Raises:
-        InvalidConfigurationError: There are several sources, or the one is unusable.
+        InvalidConfigurationError: Several sources are configured, or the only one is unusable.
     """
     sources = {
         "a password in the DSN or PGPASSWORD": _given(parameters, "password"),

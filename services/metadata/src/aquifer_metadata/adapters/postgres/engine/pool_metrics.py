@@ -54,6 +54,8 @@ class PoolMetrics:
     def _observer(
         self, values: Callable[[PoolRecord], dict[_Labels, int]]
     ) -> Callable[[CallbackOptions], Iterable[Observation]]:
+        """Returns the callback of an instrument that reports `values` of every pool, by labels."""
+
         def observe(_options: CallbackOptions) -> Iterable[Observation]:
             # Pools with the same name are summed.
             total: Counter[_Labels] = Counter()
@@ -127,6 +129,7 @@ class PoolRecord:
         arguments: tuple[Any, ...],
         parameters: dict[str, Any],
     ) -> DBAPIConnection:
+        """Opens a connection in SQLAlchemy's place, in order to measure how long that takes."""
         began_s = time.monotonic()
         connection = dialect.connect(*arguments, **parameters)
         self._owner.create_time.record(time.monotonic() - began_s, self._labels)

@@ -38,10 +38,10 @@ _FAILED: Final = FailedAddresses(remember_s=24 * 3600.0)
 
 
 class Connector:
-    """Opens every connection of the service.
+    """Opens every connection of the service, and remembers whether the last login was refused.
 
     Attributes:
-        parameters: libpq's.
+        parameters: The connection parameters for libpq.
     """
 
     def __init__(self, parameters: Mapping[str, Any], login: Login | None = None) -> None:
@@ -64,10 +64,13 @@ class Connector:
             await (await self.connect()).close()
 
     async def connect(self, **overrides: Any) -> psycopg.AsyncConnection[Any]:
-        """Opens a connection, with further arguments of psycopg. Of several addresses, it tries failed ones last.
+        """Opens a connection to the primary. `overrides` are further arguments for psycopg.
+
+        For a moment after a refused login, it fails with the same message without asking the
+        server.
 
         Raises:
-            psycopg.OperationalError: No address has a primary that accepted it.
+            psycopg.OperationalError: No address has a primary that accepted the connection.
         """
         if self._refusal and time.monotonic() - self._refused_s < _REFUSAL_HOLDS_S:
             raise psycopg.OperationalError(self._refusal)
@@ -81,6 +84,7 @@ class Connector:
         return connection
 
     async def _connect_to_any(self, parameters: dict[str, Any]) -> psycopg.AsyncConnection[Any]:
+        """Tries each address of the DSN's hosts until one is the primary; those that failed before last."""
         attempts: dict[object, dict[str, Any]] = {
             (attempt.get("host"), attempt.get("hostaddr"), attempt.get("port")): attempt
             for attempt in await conninfo_attempts_async(parameters)
@@ -101,12 +105,18 @@ class Connector:
         raise psycopg.OperationalError("; ".join(failures))
 
     async def _connect_to(self, attempt: dict[str, Any]) -> psycopg.AsyncConnection[Any]:
+        """Connects to the one address in `attempt`, and asks the server whether it is the primary.
+
+        Raises:
+            psycopg.OperationalError: The connection failed, or the server is not the primary.
+        """
         timeout_s = timeout_from_conninfo(attempt)
-        own: dict[str, Any] = {"target_session_attrs": "any", "autocommit": True}
+        overrides: dict[str, Any] = {"target_session_attrs": "any", "autocommit": True}
         if self._login is not None:
-            own["password"] = await self._login.password(attempt, timeout_s)
-        connection = await psycopg.AsyncConnection.connect(**attempt | own)
-        # A pooler accepts a login without a server, and then keeps the statement waiting.
+            overrides["password"] = await self._login.password(attempt, timeout_s)
+        connection = await psycopg.AsyncConnection.connect(**attempt | overrides)
+        # The query needs its own timeout: a pooler accepts a login without a server, and then keeps
+        # the query waiting.
         timer = asyncio.get_running_loop().call_later(timeout_s, disconnect, connection)
         try:
             cursor = await connection.execute(f"SELECT {IS_PRIMARY}", prepare=False)

@@ -39,7 +39,11 @@ class Query[R: tuple[object, ...]]:
     async def rows(
         self, connection: AsyncConnection, values: Mapping[str, object] | None = None
     ) -> list[R]:
-        """Runs the statement, and returns all rows. Raises as `check_columns`, even without rows."""
+        """Runs the statement, and returns all rows.
+
+        Raises:
+            TypeError: The result's columns are not the row type's fields, even if it has no rows.
+        """
         rows: Sequence[_Values]
         if isinstance(self.statement, DriverStatement):
             columns, rows = await self.statement.execute(connection, values or {})
@@ -85,6 +89,10 @@ class _ConvertedField(NamedTuple):
 
 @cache
 def _layout_of(row_type: type[tuple[object, ...]]) -> _Layout:
+    """Returns the columns that a `NamedTuple` needs, and the function that builds it from a row.
+
+    A `KafkaUuid` field is converted from one column, and a nested `NamedTuple` from several.
+    """
     columns: list[str] = []
     converted: list[_ConvertedField] = []
     for name, annotation in get_type_hints(row_type).items():
@@ -97,7 +105,7 @@ def _layout_of(row_type: type[tuple[object, ...]]) -> _Layout:
             position = slice(start, len(columns))
             converted.append(_ConvertedField(position, layout.convert, NoneType in alternatives))
 
-    # This skips the count of the values, since `Query` has checked the columns.
+    # Unlike the type's constructor, this does not count the values. `Query` has checked the columns.
     make = partial(tuple.__new__, row_type)
     # The last field comes first, so that replacing its columns does not move those of the others.
     converted.reverse()
@@ -105,8 +113,10 @@ def _layout_of(row_type: type[tuple[object, ...]]) -> _Layout:
     def convert(row: _Values) -> object:
         values = list(row)
         for position, convert_field, is_optional in converted:
-            own = values[position]
-            values[position] = (None if is_optional and own[0] is None else convert_field(own),)
+            field_values = values[position]
+            values[position] = (
+                None if is_optional and field_values[0] is None else convert_field(field_values),
+            )
         return make(values)
 
     return _Layout(tuple(columns), convert if converted else make)

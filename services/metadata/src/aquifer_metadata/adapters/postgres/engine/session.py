@@ -82,10 +82,16 @@ def create_engine(
     )
 
     async def configure(connection: psycopg.AsyncConnection[Any], info: dict[str, Any]) -> None:
+        """Applies the server settings to a new connection, and notes facts about it in `info`.
+
+        Behind a pooler the settings last only for one transaction, so their statement is saved for
+        `apply_local_settings` to repeat.
+        """
         try:
             pooled = await detect_pooler(connection, pooling)
             settings = await _settings(connection, connector, defaults) | dict(overrides or {})
-            # Brokers delete data on the strength of a commit. Set in any case, so that a reload cannot lower it.
+            # Brokers delete data on the strength of a commit, so `synchronous_commit` is at least
+            # `on`. It is set even if unchanged, so that a configuration reload cannot lower it.
             [(settings["synchronous_commit"],)] = await (
                 await connection.execute(_DURABLE_COMMIT, prepare=False)
             ).fetchall()
@@ -106,7 +112,7 @@ def create_engine(
     def on_connect(adapted: Any, entry: ConnectionPoolEntry) -> None:
         adapted.run_async(lambda connection: configure(connection, entry.info))
 
-    # First, because SQLAlchemy's own listener reads the current schema.
+    # This listener runs first, because SQLAlchemy's own one reads the current schema.
     event.listen(engine.sync_engine, "connect", on_connect, insert=True)
     return engine
 
@@ -119,8 +125,10 @@ async def _connect(
 
 
 async def probe_from_server(connection: psycopg.AsyncConnection[Any]) -> None:
-    """Makes the server end a session outside the pool once this host is silent, unless the DSN's
-    `options` set the limits.
+    """Sets TCP keepalives on the server's side of a connection that is not from the pool.
+
+    The server then ends the session once this host is silent. Limits that the DSN's `options` set
+    are left alone.
     """
     await connection.execute(
         "SELECT set_config(name, value, false) FROM pg_settings"
@@ -130,7 +138,11 @@ async def probe_from_server(connection: psycopg.AsyncConnection[Any]) -> None:
 
 
 async def detect_pooler(connection: psycopg.AsyncConnection[Any], pooling: Pooling) -> bool:
-    """Returns whether to assume transaction pooling. A pooler announces a process id of its own at login."""
+    """Returns whether to assume transaction pooling.
+
+    With `auto`, a pooler is recognized by announcing at login a process id that is not the
+    server's.
+    """
     if pooling != "auto":
         return pooling == "transaction"
     cursor = await connection.execute("SELECT pg_backend_pid()")
@@ -143,9 +155,10 @@ def is_pooled(connection: Connection | AsyncConnection) -> bool:
 
 
 def apply_local_settings(connection: Connection) -> bool:
-    """Applies a pooled connection's server settings to the current transaction.
+    """Applies the server settings to the current transaction of a connection behind a pooler.
 
-    Returns whether that runs on a primary.
+    Notes which server run the transaction has reached, and returns whether that server is a
+    primary.
     """
     connection.info[_SERVER_RUN], is_primary, *_ = connection.exec_driver_sql(
         connection.info[_SET_LOCAL], execution_options={"no_parameters": True}
@@ -163,9 +176,9 @@ def server_run_of(info: Mapping[str, Any]) -> str | None:
 
 
 def has_turned_read_only(connection: AsyncConnection) -> bool:
-    """Returns whether the server of a direct connection has announced that.
+    """Returns whether the server of a direct connection has announced that it became read-only.
 
-    It does so with a response, so this costs nothing.
+    The announcement comes with an ordinary response, so this check costs no round trip.
     """
     assert connection.sync_connection is not None
     driver: Any = connection.sync_connection.connection.driver_connection
@@ -177,6 +190,11 @@ async def _settings(
     connector: Connector,
     defaults: Mapping[str, object],
 ) -> dict[str, object]:
+    """Returns the `defaults` that the DSN's `options` do not set.
+
+    If the options lead to a schema without Aquifer's tables, while the first release has left its
+    tables in another, the result also has a `search_path` that points to those.
+    """
     if not connection.info.options:
         return dict(defaults)
     [(has_tables, set_by_dsn)] = await (await connection.execute(_SESSION)).fetchall()
@@ -190,14 +208,18 @@ async def _settings(
 
 
 async def _first_release_schema(connector: Connector) -> str | None:
-    """Returns the schema that has this DSN's tables, if it ignores the DSN's `options`.
+    """Returns the schema in which release 0.1.0 created its tables, or None if there is none.
+
+    That release ignored the DSN's `options`, so this looks through a connection without them.
 
     Stored by 0.1.0: such tables.
     """
     try:
         connection = await connector.connect(options="")
     except psycopg.OperationalError as error:
-        if "options" in str(error):  # Behind a proxy that routes by them, no such tables were made.
+        # A proxy that routes by the options refuses a connection without them, so no such tables
+        # were made behind it.
+        if "options" in str(error):
             return None
         raise
     async with connection:

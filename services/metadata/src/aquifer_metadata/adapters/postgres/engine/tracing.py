@@ -52,6 +52,7 @@ def _begin(  # noqa: PLR0917 - the event's signature
 
 
 def _started(connection: Connection, statement: str, batch_size: int) -> Span:
+    """Starts the span of a statement, named after its first keyword and the database."""
     operation = statement.split(None, 1)[0].upper() if statement.strip() else "SQL"
     url = connection.engine.url
     span = _TRACER.start_span(f"{operation} {url.database or ''}", kind=SpanKind.CLIENT)
@@ -82,6 +83,7 @@ def _fail(context: ExceptionContext) -> None:
 
 
 def _note_failure(span: Span, error: BaseException) -> None:
+    """Marks a span as failed, unless its statement was only cancelled."""
     # psycopg may raise an AssertionError in place of a cancellation.
     cause = error.__context__ if isinstance(error, AssertionError) else error
     if isinstance(cause, asyncio.CancelledError | GeneratorExit):

@@ -19,8 +19,7 @@ reads it whole, however it has grown.
 def at_least(counter: str, value: str) -> str:
     """Returns SQL for `counter >= value`.
 
-    Unlike equality, it still holds after waiting for a concurrent update of the row.
-
-    The upper bound makes the planner expect few rows, and so use the index.
+    Unlike equality, this still holds after waiting for a concurrent update of the row. It is
+    written with an upper bound, which makes the planner expect few rows, and so use the index.
     """
     return f"{counter} BETWEEN {value} AND {MAX_COUNTER}"

@@ -1,4 +1,8 @@
-"""Wakes the watches of partitions in a process, and polls for missed notifications on behalf of them all."""
+"""Wakes this process's watchers of remote partitions, and polls for missed notifications for them all.
+
+Each change of a partition's remote segments raises its *version*, and adds an entry to the segment
+*history*.
+"""
 
 import uuid
 from collections.abc import Sequence
@@ -48,11 +52,11 @@ class _Watched:
 
 
 class WatchPoll:
-    """Polls the end of the history, and wakes the watches of the partitions that changed.
+    """Polls the end of the history, and wakes the watchers of the partitions that changed.
 
-    Only where that is unknown, as at the start or after an outage, does it compare the watched
-    partitions, a thousand per statement. Starts with the first watch and stops with the signal;
-    runs no queries without watchers.
+    If the history cannot tell what changed, as at the start or after an outage, it compares the
+    versions of all watched partitions, a thousand per statement. It starts with the first watch,
+    stops when `signal` is closed, and runs no queries without watchers.
     """
 
     def __init__(self, database: Database, signal: ChangeSignal, *, poll_s: float) -> None:
@@ -67,7 +71,7 @@ class WatchPoll:
         signal.follow(self._notified)
 
     def add(self, tip: TopicIdPartition, waiter: Waiter, version: int = 0) -> None:
-        """Wakes a waiter for every change of a partition from now on. It needs none up to the version."""
+        """Wakes `waiter` for every change of a partition from now on. It has seen those up to `version`."""
         watched = self._watched.setdefault(partition_signal(tip), _Watched(tip, [], version))
         watched.version = min(watched.version, version)
         watched.waiters.append(waiter)
@@ -80,7 +84,10 @@ class WatchPoll:
             del self._watched[key]
 
     def has_read(self, tip: TopicIdPartition, version: int) -> None:
-        """Spares the only waiter of a partition the wakes for a version that it has read from the database."""
+        """Notes that a waiter has read this version, so that it is not woken for it.
+
+        This has no effect if the partition has other waiters, which may not have read the version.
+        """
         watched = self._watched[partition_signal(tip)]
         if len(watched.waiters) == 1:
             watched.version = version
@@ -102,6 +109,7 @@ class WatchPoll:
             watched.wake()
 
     async def _poll_once(self) -> None:
+        """Finds the watched partitions that have changed since the last poll, and wakes their waiters."""
         if not self._watched:
             self._tail.forget()
             self._is_failing = False
@@ -116,9 +124,10 @@ class WatchPoll:
             raise
         self._is_failing = False
         for entry in entries or ():
+            # The signal's key has only the topic id and the partition, so any topic name will do.
             tip = TopicIdPartition(KafkaUuid(entry.topic_id.bytes), "-", entry.partition)
             watched = self._watched.get(partition_signal(tip))
-            # A change that was already notified is repeated at most once.
+            # Notifications carry no version, so a notified change may wake its waiters once more.
             if watched and entry.version > watched.version:
                 watched.version = entry.version
                 watched.wake()
@@ -131,6 +140,7 @@ class WatchPoll:
                 watched.wake()
 
     async def _moved(self, batch: Sequence[_Watched]) -> list[tuple[_Watched, int]]:
+        """Returns the partitions of `batch` whose stored version differs, each with that version."""
         values = {
             "topic_ids": [uuid.UUID(bytes=watcher.tip.topic_id.raw) for watcher in batch],
             "partitions": [watcher.tip.partition for watcher in batch],
@@ -139,6 +149,7 @@ class WatchPoll:
 
         async def work(connection: AsyncConnection) -> list[tuple[_Watched, int]]:
             rows = await connection.execute(MOVED, values)
+            # `number` is the position in the batch, from 1.
             return [(batch[row.number - 1], row.version) for row in rows]
 
         return await self._database.read(work)

@@ -34,7 +34,10 @@ FROM cluster
 
 
 async def require_coordinator(connection: AsyncConnection) -> None:
-    """Raises `InvalidConfigurationError` if no coordinator has ever run. One that is down is expected back."""
+    """Raises `InvalidConfigurationError` if no batch coordinator has ever run in this cluster.
+
+    A coordinator that is down is expected back, so it counts.
+    """
     if not await connection.scalar(_HAS_RUN):
         raise refusal(
             DISKLESS_MODE,

@@ -1,6 +1,10 @@
-"""Shows operators which WAL files the coordinated partitions still need. Deletion does not depend on this module.
+"""Shows operators which WAL files the coordinated partitions still need.
 
-Rounds are read before chunks, so a checkpoint in between hides nothing.
+Deletion does not depend on this module.
+
+A partition's journal entries are in two places. The *recent* ones are in the journal's rounds, and
+a checkpoint moves them into the partition's *chunks*. Rounds are read before chunks, so a
+checkpoint in between hides nothing. An entry's first byte is its `Kind`.
 """
 
 import uuid
@@ -114,6 +118,10 @@ class SqlJournalInspection:
         return await self._database.read(describe_coordinators)
 
     async def pins(self, topic_id: KafkaUuid | None) -> list[EpochPins]:
+        """Returns, for each partition that needs WAL files, the ranges of WAL epochs and the reason.
+
+        It covers one topic, or all if `topic_id` is None. A range is a first and a last WAL epoch.
+        """
         ranges: defaultdict[LogKey, set[tuple[int, int]]] = defaultdict(set)
         async for key, entry, wal_epoch in self._recent_entries(topic_id):
             if entry[0] == Kind.BATCH:
@@ -132,7 +140,7 @@ class SqlJournalInspection:
                 "epochs": [min(epochs)[0] for epochs in ranges.values()],
             },
         )
-        # No checkpoint will save the recent entries of a log that is gone.
+        # A log that is gone and has only recent entries is left out: no checkpoint will save them.
         return [
             _pins(row, ranges[key])
             for row in states
@@ -140,11 +148,16 @@ class SqlJournalInspection:
         ]
 
     async def files(self, topic_id: KafkaUuid) -> AsyncIterator[tuple[int, Collection[WalFileId]]]:
-        recent: defaultdict[int, dict[WalFileId, int]] = defaultdict(dict)
+        """Yields pairs of a partition number and WAL files that the partition still needs.
+
+        A file is needed if it has a batch at or above both the log start and the released offset. A
+        partition is yielded once for each of its chunks, and once for its recent entries.
+        """
+        recent_last_offsets: defaultdict[int, dict[WalFileId, int]] = defaultdict(dict)
         needed_from: defaultdict[int, int] = defaultdict(int)
         async for key, entry, _ in self._recent_entries(topic_id):
             if entry[0] == Kind.BATCH:
-                recent[split_key(key)[1]][_file_of(entry)] = _last_offset_of(entry)
+                recent_last_offsets[split_key(key)[1]][_file_of(entry)] = _last_offset_of(entry)
             elif entry[0] == Kind.BOUNDS:
                 bounds = Bounds.decode(entry)
                 needed_from[split_key(key)[1]] = max(
@@ -155,7 +168,11 @@ class SqlJournalInspection:
             needed_from[row.partition] = max(needed_from[row.partition], row.offset)
 
         def needed(partition: int, last_offsets: dict[WalFileId, int]) -> list[WalFileId]:
-            return [file for file, last in last_offsets.items() if last >= needed_from[partition]]
+            return [
+                file
+                for file, last_offset in last_offsets.items()
+                if last_offset >= needed_from[partition]
+            ]
 
         after = {"partition": -1, "end_offset": -1}
         while page := await self._database.rows(_CHUNKS, {**topic, **after}):
@@ -164,10 +181,11 @@ class SqlJournalInspection:
                 last_offsets = {_file_of(batch): _last_offset_of(batch) for batch in batches}
                 yield row.partition, needed(row.partition, last_offsets)
             after = {"partition": page[-1].partition, "end_offset": page[-1].end_offset}
-        for partition, last_offsets in recent.items():
+        for partition, last_offsets in recent_last_offsets.items():
             yield partition, needed(partition, last_offsets)
 
     async def newest_files(self) -> list[WalFileId]:
+        """Returns a sample of the newest WAL files that the journal refers to, newest first."""
         files = {
             _file_of(entry)
             async for _, entry, _ in self._recent_entries(None)
@@ -181,21 +199,28 @@ class SqlJournalInspection:
     async def _recent_entries(
         self, topic_id: KafkaUuid | None
     ) -> AsyncIterator[tuple[LogKey, bytes, int]]:
-        """Yields the entries that no checkpoint covers, each with the WAL epoch of its round."""
-        prefix = b"" if topic_id is None else topic_id.raw
+        """Yields the entries that no checkpoint covers, of one topic or (with None) of all.
+
+        Each comes as its log's key, its bytes, and the WAL epoch of its round.
+        """
+        key_prefix = b"" if topic_id is None else topic_id.raw
         for info in await self._database.rows(_CHECKPOINTS):
             shard, after, head = info.shard, info.checkpoint_sequence, info.head_sequence
             while page := await self._database.rows(
                 _ROUNDS, {"shard": shard, "after": after, "head": head}
             ):
-                for written in decode_rounds(b"".join(row.data for row in page)):
-                    for key, entry in written.entries():
-                        if key.startswith(prefix):
-                            yield key, entry, written.wal_epoch
+                for journal_round in decode_rounds(b"".join(row.data for row in page)):
+                    for key, entry in journal_round.entries():
+                        if key.startswith(key_prefix):
+                            yield key, entry, journal_round.wal_epoch
                 after = page[-1].sequence
 
 
 def _pins(row: _LogStateRow, ranges: Collection[tuple[int, int]]) -> EpochPins:
+    """Describes a partition's need for these ranges of WAL epochs, with the reason for it.
+
+    If its shard has no owner, that replaces the reasons that would normally pass with time.
+    """
     reason = pin_reason(row.state)
     if row.has_owner is False and reason in (PinReason.GRACE_PERIOD, PinReason.NOT_RELEASED):
         reason = PinReason.NO_COORDINATOR

@@ -1,6 +1,6 @@
-"""Starts the logs of new partitions.
+"""Starts the journal logs of new coordinated partitions, and creates the shards that they need.
 
-A coordinator never starts one itself, so a lost log cannot begin again at offset 0.
+A coordinator never starts a log itself, so a lost log cannot begin again at offset 0.
 """
 
 import uuid
@@ -55,21 +55,28 @@ SELECT max(shard) FROM logs
 
 
 async def start_shards(connection: AsyncConnection, last: int = FIRST_SHARD) -> None:
-    """Creates the shards up to `last`, unless they exist. Call it under the cluster's lock.
+    """Creates the shards up to the number `last`, unless they exist. Call it under the cluster's lock.
 
-    A further shard joins the present generation, and refuses the files that may already be deleted (rule J8).
+    An added shard starts in the journal's present generation. It gets the cluster's WAL floor, so
+    that it refuses the WAL files that may already be deleted (rule J8 of
+    docs/internals/coordinator.md).
     """
-    shard = insert(journal_shard).values(head_hash=Head().hash).on_conflict_do_nothing()
-    await connection.execute(shard.values(shard=FIRST_SHARD))
+    insert_shard = insert(journal_shard).values(head_hash=Head().hash).on_conflict_do_nothing()
+    await connection.execute(insert_shard.values(shard=FIRST_SHARD))
     if last == FIRST_SHARD:
         return
     newest = select(func.max(journal_shard.c.shard), func.max(journal_shard.c.head_sequence))
-    existing, sequence = (await connection.execute(newest)).one()
-    start = start_of(generation_of(sequence)).sequence
+    highest_shard, newest_sequence = (await connection.execute(newest)).one()
+    generation_start = start_of(generation_of(newest_sequence)).sequence
     floor = select(cluster.c.wal_floor).scalar_subquery()
-    for number in range(existing + 1, last + 1):
+    for number in range(highest_shard + 1, last + 1):
         await connection.execute(
-            shard.values(shard=number, head_sequence=start, checkpoint_sequence=start, floor=floor)
+            insert_shard.values(
+                shard=number,
+                head_sequence=generation_start,
+                checkpoint_sequence=generation_start,
+                floor=floor,
+            )
         )
 
 
@@ -80,11 +87,11 @@ async def start_logs(
 ) -> None:
     """Starts the logs of coordinated partitions, given as topic id and number.
 
-    Call it in the transaction that creates them.
+    Call it in the transaction that creates the partitions.
 
-    A log that exists stays as it is, and its partition takes its shard. A new one is in its shard
-    among `shards`, by default its partition's, and continues after the remote segments and deleted
-    records.
+    A log that exists stays as it is, and its partition is moved to the log's shard. A new log
+    continues after the partition's remote segments and deleted records. Its shard is the one at the
+    same position in `shards`, or by default that of its partition.
     """
     if not partitions:
         return
@@ -95,7 +102,7 @@ async def start_logs(
 async def show_shards(
     connection: AsyncConnection, partitions: Sequence[tuple[uuid.UUID, int]]
 ) -> int:
-    """Gives partitions the shards of their logs, and returns the highest."""
+    """Copies the shard of each partition's log to its row in `topic_partition`. Returns the highest shard."""
     return await connection.scalar(_SHOW_SHARDS, _columns(partitions)) or FIRST_SHARD
 
 

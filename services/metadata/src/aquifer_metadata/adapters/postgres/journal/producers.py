@@ -1,8 +1,9 @@
-"""The SQL for a log's stored producers, which are a snapshot and the changes since.
+"""Builds the SQL for a coordinated log's stored producer state: a snapshot and the changes since.
 
-Without changes the snapshot is `coordinated_log.producers`. The first change moves it to
-`coordinated_producers`, and leaves a stub. Whoever writes a whole snapshot overwrites the stub, and
-so voids those rows without having to know of them.
+Without changes, the snapshot is in `coordinated_log.producers`. The first change moves it to the
+table `coordinated_producers`, whose rows (the *parts*) are then that snapshot and each change. In
+its place stays a *stub*: a fixed prefix and the total size. Whoever writes a whole snapshot
+overwrites the stub, and so makes the parts *void* without having to know of them.
 """
 
 from collections.abc import Sequence
@@ -49,14 +50,21 @@ AMENDED: Final = f"""CASE WHEN n.producers = '' THEN l.producers
 
 
 def drop_parts(keys: str, *, only_void: bool) -> str:
-    """Returns a statement that deletes the parts of the logs in the relation `n`."""
+    """Returns a statement that deletes the parts of some logs, or with `only_void` just the void ones.
+
+    `keys` is SQL for a relation with the logs' topic ids and partitions.
+    """
     return f"""
 DELETE FROM coordinated_producers p USING {keys} JOIN coordinated_log l USING (topic_id, partition)
 WHERE {_OF_LOG} AND shard = %(shard)s {f"AND NOT {_IS_STUB}" if only_void else ""} RETURNING NULL"""
 
 
 def add_parts(changes: str) -> str:
-    """Returns a statement that stores the changes in the relation `n`, after the log's own snapshot if it has one."""
+    """Returns a statement that stores one change for each of some logs as a new part.
+
+    `changes` is SQL for a relation named `n` with each log's key and its change in `producers`. A
+    log that still has its own snapshot gets that as its first part.
+    """
     return f"""
 INSERT INTO coordinated_producers (topic_id, partition, sequence, snapshot)
 SELECT topic_id, partition, part.* FROM {changes} JOIN coordinated_log l USING (topic_id, partition),
@@ -66,9 +74,10 @@ WHERE shard = %(shard)s RETURNING NULL"""
 
 
 def snapshot_from(parts: Sequence[bytes]) -> bytes:
-    """Joins the result of `PARTS`.
+    """Joins a log's parts, as `PARTS` selects them, into one producer snapshot.
 
-    Damage gives an invalid snapshot, so that the reader refuses this log and no other.
+    Missing or damaged parts give an invalid snapshot instead of an error, so that the reader
+    refuses this log and no other.
     """
     if len(parts) == 1:
         return parts[0]
