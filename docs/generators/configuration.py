@@ -41,51 +41,53 @@ _SHARED_GROUPS: dict[type[BaseModel], str] = {
 
 _INTRODUCTION = """# Configuration
 
-Services read environment variables, and the broker reads Kafka's `server.properties`. An invalid
-value, or an unknown variable with a service's prefix, fails start-up with one line that names the
-key, value and remedy.
+Services read environment variables, and the broker reads Kafka's `server.properties`. A process
+refuses to start if a value is invalid, or if an unknown variable has that service's prefix. It then
+prints one line that names the key, the value and the remedy.
 
 Read the [twenty settings that matter most](#the-settings-that-matter-most), then
 [what you must set](#what-you-must-set) to connect the processes. The rest of this page is for
 look-up: [storage](#storage-service), [metadata](#metadata-service), [manager](#manager-service),
 [coordinator](#coordinator-service), [what the services share](#shared-groups),
-[broker](#broker-serverproperties) and [topics](#broker-topic-settings). Timers, retries and keys
-without effect are among the [advanced settings](advanced.md).
+[broker](#broker-serverproperties) and [topics](#broker-topic-settings). The
+[advanced settings](advanced.md) cover timers, retries, and Kafka keys that have no effect here.
 
 ## The settings that matter most
 
-These decide what is kept, what can be lost and what it costs. The most important come first.
+These settings decide which data is kept, which data can be lost, and what the cluster costs. The
+most important ones come first.
 
 """
 _ESSENTIAL_INTRODUCTION = """
 ## What you must set
 
-`make up`, Compose and the Helm chart configure these processes for you. Apache Kafka needs only
-storage, metadata and the [plugin](../../clients/kafka-plugin/README.md), and only
+`make up`, Compose and the Helm chart configure the processes below for you. Apache Kafka needs only
+the storage service, the metadata service and the [plugin](../../clients/kafka-plugin/README.md). Only
 [coordinated topics](../use/diskless.md) need the coordinator. Turn on
-[security](../secure/security.md) before others can reach these ports.
+[security](../secure/security.md) before anyone else can reach the ports of these processes.
 
 """
 _ADVANCED_INTRODUCTION = """# Advanced settings
 
 These settings have defaults that suit nearly every cluster, or are accepted only so that Kafka's
-files and tools keep working. [Configuration](configuration.md) has the others.
+configuration files and tools keep working. [Configuration](configuration.md) describes all other settings.
 """
 _SHARED_INTRODUCTION = """
 ## Shared groups
 
-A variable is one of the group's prefixes followed by the name in its table. The [index](variables.md) spells them out.
+Several services share each of the following groups of settings. To get a variable's full name, put
+one of the group's prefixes before the name in the table. The [index](variables.md) lists all full names.
 """
 _INDEX_INTRODUCTION = """# Variables of the shared groups
 
-This index is for searching. It has the full name of every variable in a shared group;
-[configuration](configuration.md#shared-groups) and the
-[advanced settings](advanced.md#shared-groups) describe them without the prefix.
+This index lists the full name of every variable that several services share, so that you can search
+for it. The pages on [configuration](configuration.md#shared-groups) and
+[advanced settings](advanced.md#shared-groups) describe these variables without their prefixes.
 """
 _BOUNDS = {"ge": "≥", "gt": ">", "le": "≤", "lt": "<", "min_length": "length ≥"}
 _SERVICE_HEADER = ("variable", "type", "default", "meaning")
 _BROKER_HEADER = ("key", "type", "default", "dynamic", "meaning")
-_TOPIC_HEADER = ("key", "type", "default", "broker's default from", "meaning")
+_TOPIC_HEADER = ("key", "type", "default", "broker key that sets the default", "meaning")
 _LARGEST = {INT_MAX: "2^31-1", LONG_MAX: "2^63-1"}
 
 
@@ -117,7 +119,7 @@ def variables_page() -> str:
 
 
 def _tables(*, advanced: bool) -> Iterator[str]:
-    """A table for each process and shared group, of either its advanced settings or the others."""
+    """Yields the section of each process and shared group, with only its advanced or only its other settings."""
 
     def section(heading: str, header: Row, rows: Iterable[Row]) -> str:
         chosen = [row for row in rows if is_advanced(_name(row), row[-1]) == advanced]
@@ -137,11 +139,11 @@ def _tables(*, advanced: bool) -> Iterator[str]:
 
 
 def _without_repeats(rows: Iterable[Row]) -> Iterator[Row]:
-    """Replaces a description that an earlier row has with that row's name."""
+    """Yields the rows, replacing a repeated description with a reference to the first row that has it."""
     first: dict[str, str] = {}
     for row in rows:
         name = first.setdefault(row[-1], _name(row))
-        yield row if name == _name(row) else (*row[:-1], f"As `{name}`.")
+        yield row if name == _name(row) else (*row[:-1], f"Has the same meaning as `{name}`.")
 
 
 def _name(row: Row) -> str:
@@ -149,6 +151,7 @@ def _name(row: Row) -> str:
 
 
 def _own_rows(service: str) -> Iterator[Row]:
+    """Yields the rows of a service's variables, except those that belong to a shared group."""
     shared = tuple(prefix for group in _SHARED_GROUPS for prefix in _uses(group))
     for name, field, default in variables(*service_settings(service)):
         if not name.startswith(shared):
@@ -156,6 +159,7 @@ def _own_rows(service: str) -> Iterator[Row]:
 
 
 def _most_important() -> Iterator[Row]:
+    """Yields the rows of `MOST_IMPORTANT`, each with where the setting is set and with its default."""
     rows_by_owner = {service: _own_rows(service) for service in SERVICES}
     rows_by_owner["topic"] = map(_topic_row, TOPIC_DEFINITIONS.values())
     rows_by_owner["broker"] = map(_broker_row, BROKER_DEFINITIONS)
@@ -172,7 +176,7 @@ def _essential() -> Iterator[Row]:
 
 
 def _uses(group: type[BaseModel]) -> dict[str, str]:
-    """The service of each prefix under which the group appears."""
+    """Maps each variable prefix under which a shared group appears to the service that has that prefix."""
 
     def prefixes(model: type[BaseModel], prefix: str) -> Iterator[str]:
         if model is group:
@@ -187,7 +191,7 @@ def _uses(group: type[BaseModel]) -> dict[str, str]:
 
 
 def _shared_rows(group: type[BaseModel]) -> Iterator[Row]:
-    """Where the services' defaults differ, a row names each."""
+    """Yields the rows of a shared group. If the services have different defaults, a row lists each service's."""
     defaults = {
         name: _default(default)
         for service in SERVICES
@@ -207,7 +211,7 @@ def _shared_rows(group: type[BaseModel]) -> Iterator[Row]:
 
 
 def service_settings(name: str) -> tuple[type[ServiceSettings], str]:
-    """Settings class and variable prefix of a service, as its `settings` module has them."""
+    """Returns a service's settings class and variable prefix, which it finds in the `settings` module."""
     module = importlib.import_module(f"aquifer_{name}.settings")
     [found] = [
         value
@@ -225,13 +229,18 @@ def service_settings(name: str) -> tuple[type[ServiceSettings], str]:
 
 
 def variables(model: type[BaseModel], prefix: str) -> Iterator[tuple[str, FieldInfo, Any]]:
-    """Every variable of a model with its field and default; groups are followed, not listed."""
+    """Yields the name, field and default of every variable of a model, including those of nested groups."""
     yield from _walk(model, prefix, None)
 
 
 def _walk(
     model: type[BaseModel], prefix: str, instance: BaseModel | None
 ) -> Iterator[tuple[str, FieldInfo, Any]]:
+    """Yields the name, field and default of every variable of `model`, recursing into nested groups.
+
+    Defaults come from `instance` if it is given, because a service can override a group's own
+    defaults.
+    """
     for field_name, field in model.model_fields.items():
         default = (
             getattr(instance, field_name)
@@ -253,7 +262,7 @@ def _walk(
 
 
 def _unset_group(model: type[BaseModel], prefix: str) -> Iterator[tuple[str, FieldInfo, Any]]:
-    """Variables of a group that does not exist until one of them is given."""
+    """Yields the variables of an optional group. Its required fields are shown as unset."""
     for name, field, default in _walk(model, prefix, None):
         yield name, field, None if default is PydanticUndefined else default
 
@@ -265,6 +274,7 @@ def _group(annotation: Any) -> type[BaseModel] | None:
 
 
 def _type(field: FieldInfo) -> str:
+    """Describes a field's type and numeric bounds for the table, as in `integer, ≥1, ≤64`."""
     marks = [*field.metadata, *_inner_marks(field.annotation)]
     bounds = [
         f"{words}{getattr(mark, bound)}"
@@ -276,7 +286,7 @@ def _type(field: FieldInfo) -> str:
 
 
 def _inner_marks(annotation: Any) -> list[Any]:
-    """Bounds of the alternatives of a union, which are not the field's own."""
+    """Returns the constraints on a union's alternatives, which pydantic does not list in the field's metadata."""
     if get_origin(annotation) in (Union, types.UnionType):
         return [mark for part in get_args(annotation) for mark in _inner_marks(part)]
     return list(getattr(annotation, "__metadata__", ()))
@@ -288,6 +298,7 @@ def _type_name(annotation: Any) -> str:
 
 
 def _single_type_name(part: Any) -> str:
+    """Returns the name that the table shows for a type that is not a union."""
     if get_origin(part) is Literal:
         return " or ".join(f"`{value}`" for value in get_args(part))
     if get_origin(part) in (tuple, list, set, frozenset):
@@ -310,6 +321,7 @@ def _single_type_name(part: Any) -> str:
 
 
 def _alternatives(annotation: Any) -> list[Any]:
+    """Returns the types that an annotation allows, with unions flattened and `Annotated` removed."""
     if get_origin(annotation) is Annotated:
         return _alternatives(get_args(annotation)[0])
     if get_origin(annotation) in (Union, types.UnionType):
@@ -324,6 +336,7 @@ def _default(value: Any) -> str:
 
 
 def _value(value: Any) -> str:
+    """Formats a default value for the table, without revealing a secret."""
     if value is None:
         return "unset"
     if isinstance(value, SecretStr | SecretBytes):
@@ -348,9 +361,10 @@ def _broker_row(definition: Definition) -> Row:
     also = "".join(f", also `{alias}`" for alias in definition.aliases)
     dynamic = "yes" if definition.dynamic else ""
     key, kind = f"`{definition.name}`{also}", definition.type.value.lower()
-    # A default's description begins with that of its topic config, which has a row of its own.
+    # The description of a topic config's default repeats the config's description first. That part
+    # is dropped, because the config has a row of its own.
     _, found, rest = definition.doc.rpartition("Default for the topic config ")
-    meaning = f"Default for {rest}" if found else definition.doc
+    meaning = f"Default for the topic setting {rest}" if found else definition.doc
     return (key, kind, _value(definition.default), dynamic, meaning)
 
 

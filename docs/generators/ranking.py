@@ -3,41 +3,58 @@
 import re
 
 MOST_IMPORTANT = {
-    "diskless.enable": "`true` makes a [coordinated topic](../concepts.md), whose records need no broker's disk.",
-    "diskless.mode": (
-        "`leader` makes it a [leader-based topic](../side/leader-based-topics.md) instead, which "
-        "needs the brokers' disks."
+    "diskless.enable": (
+        "`true` makes the topic a [coordinated topic](../concepts.md), whose records are kept "
+        "in the bucket instead of on brokers' disks."
     ),
-    "remote.storage.enable": "Makes a classic topic a tiered one.",
-    "retention.ms": "Records are deleted after this many milliseconds, also from the bucket.",
-    "local.retention.ms": "Tiering frees no disk space until this is shorter than `retention.ms`.",
+    "diskless.mode": (
+        "`leader` makes a diskless topic [leader-based](../side/leader-based-topics.md) "
+        "instead of coordinated. A leader-based topic needs brokers with disks."
+    ),
+    "remote.storage.enable": "Turns a classic topic into a tiered topic.",
+    "retention.ms": "Records are deleted after this many milliseconds, both from disks and from the bucket.",
+    "local.retention.ms": (
+        "Tiering frees disk space only if you set this below `retention.ms`, or limit "
+        "`local.retention.bytes`."
+    ),
     "segment.bytes": "A tiered topic's records reach the bucket only when their segment is closed.",
-    "default.replication.factor": "With one replica, a lost disk loses the records that are not tiered yet.",
+    "default.replication.factor": "With only one replica, losing a disk loses the records that are not tiered yet.",
     "min.insync.replicas": "A write with `acks=all` is acknowledged only while this many replicas are in sync.",
-    "broker.stateless": "The broker keeps nothing on disk, and serves only coordinated topics.",
-    "broker.rack": "Names the broker's zone, so that replicas are spread and clients stay in their zone.",
+    "broker.stateless": "A stateless broker keeps no persistent data, and serves only coordinated topics.",
+    "broker.rack": (
+        "Names the broker's zone, so that replicas are spread over zones and clients can use "
+        "brokers in their own zone."
+    ),
     "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S": (
         "Deleted records stay in the [trash](../operate/trash.md) for this long."
     ),
     "AQUIFER_STORAGE_KEY_PREFIX": (
-        "Keeps the cluster's objects apart from others in the bucket. Choose it before the first "
-        "start."
+        "Separates this cluster's objects from other objects in the bucket. Choose the prefix "
+        "before the cluster first starts."
     ),
     "AQUIFER_STORAGE_ENCRYPTION__KEY_RING_FILE": "Turns on [encryption at rest](../secure/encryption.md).",
     "authorizer.class.name": "Until it is set, every Kafka client may do everything.",
     "AQUIFER_METADATA_DATABASE__DURABLE": (
-        "Set it for a [managed database](../install/postgresql.md#providers) that loses no "
-        "commit, so that writes do not wait for a second PUT."
+        "Set it for a [managed database](../install/postgresql.md#providers) that never loses "
+        "a commit. Coordinated writes then wait only for the upload of their records, and not "
+        "also for the upload of their journal entry."
     ),
-    "diskless.wal.puts.per.second": "Trades the latency of diskless writes against the cost of PUTs.",
+    "diskless.wal.puts.per.second": (
+        "A higher rate lowers the latency of diskless writes, but raises the cost of PUT requests."
+    ),
     "AQUIFER_STORAGE_READING__CHUNK_CACHE_BYTES": (
-        "Allow 32 MiB for each partition that is read from the bucket at the same time."
+        "Size this cache at 32 MiB for each partition that consumers read from the bucket at "
+        "the same time."
     ),
-    "remote.log.manager.copy.max.bytes.per.second": "Keeps a backlog of copies from taking a broker's whole network.",
-    "remote.log.manager.fetch.max.bytes.per.second": "Keeps a replay from the bucket from slowing other clients.",
+    "remote.log.manager.copy.max.bytes.per.second": (
+        "Keeps a backlog of segment uploads from using all of a broker's network bandwidth."
+    ),
+    "remote.log.manager.fetch.max.bytes.per.second": (
+        "Keeps consumers that read old records from the bucket from slowing down other clients."
+    ),
     "aquifer.telemetry.endpoint": (
-        "Sends a broker's metrics and traces, on which the alerts depend. Services have "
-        "`TELEMETRY__OTLP_ENDPOINT`."
+        "The collector to which a broker sends its metrics and traces. The alerts depend on "
+        "those metrics. The services use `TELEMETRY__OTLP_ENDPOINT` for the same purpose."
     ),
 }
 

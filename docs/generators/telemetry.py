@@ -1,5 +1,6 @@
-"""Page of spans, metrics and attributes, from `aquifer_rpc.telemetry.semconv` and what services add
-under names of OpenTelemetry's.
+"""Generates the reference page of spans, metrics and attributes.
+
+They are declared in `aquifer_rpc.telemetry.semconv` and, for the database pool, in `pool_semconv`.
 """
 
 from typing import Any
@@ -15,14 +16,15 @@ _UNIT_WORDS = {"s": "seconds", "ms": "milliseconds", "By": "bytes"}
 
 _INTRODUCTION = """# Telemetry
 
-Every process sends traces and metrics over OTLP when its `telemetry.otlp_endpoint` (broker:
-`aquifer.telemetry.endpoint`) is set. The Prometheus names are those that the OpenTelemetry
-collector gives; histograms have `_bucket`, `_sum` and `_count` below them.
+Every process sends traces and metrics over OTLP once it is given a collector's address. Services take
+the address from `TELEMETRY__OTLP_ENDPOINT`, and brokers from `aquifer.telemetry.endpoint`. The column
+"in Prometheus" shows the name under which the OpenTelemetry collector exports a metric. Each histogram
+is exported as three series, whose names add `_bucket`, `_sum` and `_count`.
 """
 
 
 def telemetry_page() -> str:
-    """Everything that is declared."""
+    """Returns the page, with a table each for the spans, the metrics and the attributes."""
     spans, metrics, attributes = declared(Span), declared(Metric), declared(Attribute)
     return (
         MARK
@@ -43,7 +45,7 @@ def telemetry_page() -> str:
 
 
 def declared(kind: type) -> list[Any]:
-    """Module-level declarations of a kind, in their order, aliases once."""
+    """Returns the module-level instances of `kind` in declaration order, each only once."""
     values = [value for source in _SOURCES for value in vars(source).values()]
     found = {id(value): value for value in values if isinstance(value, kind)}
     return list(found.values())

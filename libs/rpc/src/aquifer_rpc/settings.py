@@ -47,7 +47,9 @@ class TlsServerSettings(Group):
     key_file: Path
     """PEM private key of the server."""
     client_ca_file: Path | None = None
-    """PEM CAs that client certificates must chain to; unset: no client certificate is requested."""
+    """PEM file with the CA certificates against which client certificates are verified. If unset,
+    the server does not ask clients for a certificate.
+    """
     reload_interval_s: PositiveFloat = 5.0
     """Interval between checks for changed TLS files."""
 
@@ -56,25 +58,31 @@ class TlsClientSettings(Group):
     """TLS of a client."""
 
     ca_file: Path | None = None
-    """PEM CA certificates to trust; unset: gRPC's built-in roots."""
+    """PEM file with the CA certificates to trust. If unset, gRPC's built-in root certificates are trusted."""
     certificate_file: Path | None = None
     """PEM certificate chain of the client for mTLS."""
     key_file: Path | None = None
     """PEM private key of the client for mTLS."""
     server_name: str | None = None
-    """Name to expect in the server's certificate when it is not the host of the address."""
+    """Name to expect in the server's certificate. Set it if that name differs from the host in the
+    server's address.
+    """
     reload_interval_s: PositiveFloat = 5.0
-    """Minimum interval between checks for changed TLS files; calls trigger the check."""
+    """Minimum interval between checks for changed TLS files. The files are checked only when the
+    client makes a call.
+    """
 
 
 class AuthSettings(Group):
     """Authentication and authorization of callers."""
 
     identities_file: Path
-    """Lines of `NAME ROLE CREDENTIAL`. Enables authorization and the audit log; requires TLS."""
+    """File that lists the permitted callers, one per line as `NAME ROLE CREDENTIAL`. Setting it
+    turns on authorization and the audit log, and requires TLS.
+    """
     enforce: bool = True
-    """False audits calls that would be refused, but serves them. Beyond loopback, that needs
-    `AQUIFER_PRIVATE_NETWORK=true`.
+    """If false, unauthorized calls are served anyway, and are recorded in the audit log. Unless the
+    server listens on a loopback address, false requires `AQUIFER_PRIVATE_NETWORK=true`.
     """
     reload_interval_s: PositiveFloat = 5.0
     """Interval between reads of the identities file."""
@@ -84,57 +92,78 @@ class GrpcServerSettings(Group):
     """gRPC server settings."""
 
     listen: str = "127.0.0.1:0"
-    """Address as host:port; port 0 takes a free one, and so does a default whose port is taken."""
+    """The `host:port` on which the server listens. Port 0 selects a free port. If this is unset and
+    the default port is in use, the server also selects a free port.
+    """
     tls: TlsServerSettings | None = None
     """Unset: plaintext."""
     auth: AuthSettings | None = None
     """Unset: every caller may call every RPC, so an address beyond loopback needs `AQUIFER_PRIVATE_NETWORK=true`."""
     plaintext_listen: str | None = None
-    """A second address, without TLS, for use while clients move to TLS. Not allowed once authorization is enforced."""
+    """A second address on which the server listens without TLS, for use while clients are being
+    moved to TLS. It is not allowed once authorization is enforced.
+    """
     max_message_bytes: PositiveInt = 4 * MEBIBYTE
     """Largest message received or sent."""
     stream_window_bytes: PositiveInt = 4 * MEBIBYTE
-    """Flow control window per stream; a larger one only helps on high-latency links."""
+    """Size of each gRPC stream's flow control window. A larger window helps only on networks with
+    high latency.
+    """
     max_rpc_s: PositiveFloat = 60.0
-    """Default deadline of RPCs that arrive without one; watch streams are exempt."""
+    """Deadline for RPCs that arrive without one. It does not apply to the long-lived streams that
+    watch for changes.
+    """
     deadline_reserve_s: float = Field(default=0.05, ge=0)
-    """Time reserved from the caller's deadline (at most 5 %) to report what the server was waiting for."""
+    """The server gives up on an RPC this long before the caller's deadline, so that it can still
+    report what it was waiting for. The reserve is at most 5 % of the time that the caller allows.
+    """
     min_remaining_s: float = Field(default=0.002, ge=0)
-    """RPCs with less time remaining are rejected before they start."""
+    """An RPC is rejected without being started if less than this time remains until its deadline."""
     keepalive_time_s: PositiveFloat = 3.0
-    """Idle time before a keepalive ping."""
+    """How long a connection may be idle before the server sends a keepalive ping."""
     keepalive_timeout_s: PositiveFloat = 6.0
-    """The connection is closed if the peer's host acknowledges nothing for this long, or a ping has
-    no answer for five times as long.
+    """A connection is closed if the client's host acknowledges no TCP data for this long. It is
+    also closed if a keepalive ping stays unanswered for five times this long.
     """
     min_ping_interval_s: PositiveFloat = 5.0
-    """Clients that ping more often are disconnected."""
+    """A client that sends keepalive pings at shorter intervals than this is disconnected."""
     max_connection_s: PositiveFloat | None = None
-    """Maximum connection age (±10 %), after which clients reconnect and present their certificates
-    again; unset: no limit.
+    """Age at which the server closes a connection, give or take 10 %. The client then reconnects
+    and presents its certificate again. If unset, connections have no age limit.
     """
     max_connections: PositiveInt = 10_000
-    """Maximum connections per address and process, and at most half of the limit of open files; the
-    excess is closed.
+    """Maximum number of connections that one process accepts on each address on which it listens.
+    The total is also capped at half of the process's open file limit. Further connections are
+    closed.
     """
     max_concurrent_rpcs: PositiveInt | None = None
-    """Maximum concurrent RPCs; the excess fails with RESOURCE_EXHAUSTED. Unset: no limit."""
+    """Maximum number of concurrent RPCs. Further RPCs fail with RESOURCE_EXHAUSTED. If unset, the
+    number is not limited.
+    """
     replica_max_rpcs: PositiveInt = 32
-    """Maximum concurrent RPCs of all read replicas; the excess waits."""
+    """Maximum number of RPCs that the server handles at once for all read replicas together.
+    Further RPCs from read replicas wait.
+    """
     replica_max_bytes_per_second: PositiveInt = 256 * MEBIBYTE
-    """Rate at which streams, and so records, are sent to all read replicas."""
+    """Limit on the bytes per second that the server streams to all read replicas together. Records
+    are sent in streams, so this limits how fast read replicas can read.
+    """
     reuse_port: bool = False
     """Lets several processes listen on one port."""
     reflection: bool = True
     """Enables gRPC reflection, for tools such as grpcurl."""
     probe_interval_s: PositiveFloat = 1.0
-    """Interval between readiness probes of dependencies."""
+    """Interval at which the server probes its dependencies, such as the store or the database, to
+    decide whether it is ready.
+    """
     probe_deadline_s: PositiveFloat = 5.0
     """How long a dependency may leave readiness probes unanswered before it counts as down."""
     drain_delay_s: float = Field(default=0.0, ge=0)
-    """Time between NOT_SERVING and refusing new RPCs, for load balancers to notice."""
+    """How long a server that is shutting down keeps accepting new RPCs after its health check has
+    changed to NOT_SERVING. This gives load balancers time to notice.
+    """
     drain_grace_s: float = Field(default=10.0, ge=0)
-    """RPCs still running this long after draining began are cancelled."""
+    """How long RPCs that are in progress may continue during a shutdown before they are cancelled."""
 
 
 class GrpcClientSettings(Group):
@@ -143,56 +172,80 @@ class GrpcClientSettings(Group):
     tls: TlsClientSettings | None = None
     """Unset: plaintext."""
     token_file: Path | None = None
-    """File with the bearer token to send; requires TLS, and is reloaded like the TLS files."""
+    """File with the bearer token that the client sends. It requires TLS, and is reloaded when it
+    changes, like the TLS files.
+    """
     max_message_bytes: PositiveInt = 4 * MEBIBYTE
     """Largest message received or sent."""
     stream_window_bytes: PositiveInt = 4 * MEBIBYTE
-    """Flow control window per stream; a larger one only helps on high-latency links."""
+    """Size of each gRPC stream's flow control window. A larger window helps only on networks with
+    high latency.
+    """
     deadline_s: PositiveFloat = 30.0
     """Default deadline of a call, including retries."""
     keepalive_time_s: PositiveFloat = 20.0
-    """Idle time before a keepalive ping; at least the server's `min_ping_interval_s`."""
+    """How long a connection may be idle before the client sends a keepalive ping. It must be at
+    least the server's `MIN_PING_INTERVAL_S`.
+    """
     keepalive_timeout_s: PositiveFloat = 10.0
-    """The connection is closed if the peer's host acknowledges nothing for this long, or a ping has
-    no answer for five times as long.
+    """A connection is closed if the server's host acknowledges no TCP data for this long. It is
+    also closed if a keepalive ping stays unanswered for five times this long.
     """
     connect_timeout_s: PositiveFloat = 2.0
-    """Time to connect or to answer a probe, after which a replica is avoided."""
+    """Time in which a replica of the called service must accept a connection or answer a health
+    probe. The client avoids a replica that takes longer.
+    """
     reconnect_backoff_min_s: PositiveFloat = 0.1
-    """Initial reconnect backoff."""
+    """Initial delay before the client tries to reconnect."""
     reconnect_backoff_max_s: PositiveFloat = 1.0
-    """Maximum reconnect backoff; bounds how long a recovered service goes unnoticed."""
+    """Maximum delay between attempts to reconnect. It limits how long the client takes to notice
+    that a service is back.
+    """
     max_attempts: PositiveInt = 5
     """Maximum attempts per call; 1 disables retries."""
     retry_backoff_min_s: PositiveFloat = 0.05
-    """Initial retry backoff; doubles, with jitter."""
+    """Delay before the first retry of a call. The delay doubles with each retry, and varies at random."""
     retry_backoff_max_s: PositiveFloat = 2.0
-    """Maximum retry backoff, unless the server requests a longer delay."""
+    """Maximum delay before a retry, unless the server asks for a longer one."""
     down_s: PositiveFloat = 5.0
-    """How long a failed replica is avoided at least; a probe must then succeed."""
+    """Minimum time for which the client avoids a service replica that has failed. After that, the
+    replica is used again once it passes a health probe.
+    """
     round_robin: bool = True
-    """Treats each address of a DNS name as an endpoint; false uses only the first address that connects."""
+    """If true, the client spreads its calls over all addresses to which a DNS name resolves. If
+    false, it uses only the first address that accepts a connection.
+    """
     dns_refresh_s: PositiveFloat = 5.0
-    """Interval between lookups of a DNS name; at most one second while an endpoint is unavailable."""
+    """Interval between DNS lookups of the service's name. While an endpoint is unavailable, the
+    interval is at most one second.
+    """
     private_connection: bool = False
-    """Uses a dedicated connection instead of sharing one with other channels to the same address."""
+    """Gives this client a connection of its own, instead of one that it shares with the process's
+    other gRPC clients of the same address.
+    """
 
 
 class TelemetrySettings(Group):
     """Traces and metrics over OTLP."""
 
     otlp_endpoint: str | None = None
-    """OTLP/gRPC collector as http://host:port, or https://host:port for TLS; unset: the `OTEL_*` variables decide."""
+    """URL of the OTLP/gRPC collector: `http://host:port`, or `https://host:port` for TLS. If unset,
+    OpenTelemetry's standard `OTEL_*` variables apply.
+    """
     sample_ratio: float = Field(default=1.0, ge=0, le=1)
-    """Fraction of root traces to sample; other traces follow their parent. Periodic work is traced only if it fails."""
+    """Fraction of the traces that start in this process to sample. A trace that a caller started
+    follows the caller's sampling decision. Periodic background work is traced only if it fails.
+    """
     metrics_interval_s: PositiveFloat = 15.0
     """How often metrics are sent."""
     max_queue_spans: PositiveInt = 4096
-    """Maximum queued spans; the excess is dropped."""
+    """Maximum number of spans that wait to be exported. Further spans are dropped."""
     export_timeout_s: PositiveFloat = 5.0
-    """Timeout of an export, including the final one on shutdown."""
+    """Timeout for sending traces or metrics to the collector, including the last export at shutdown."""
     instance_id: str | None = None
-    """`service.instance.id`; unset: host name and process id."""
+    """Value of the OpenTelemetry attribute `service.instance.id`. It defaults to the host name and
+    process id.
+    """
 
 
 class LogFormat(StrEnum):
@@ -215,9 +268,11 @@ class LogSettings(Group):
     """Logging to standard error."""
 
     format: LogFormat = LogFormat.CONSOLE
-    """Human-readable text, or one JSON object per line."""
+    """`console` writes human-readable text, and `json` writes one JSON object per line."""
     level: LogLevel = LogLevel.INFO
-    """Minimum log level. Libraries never log below `info`, because they would print credentials."""
+    """Minimum log level. Third-party libraries never log below `info`, because their debug output
+    would contain credentials.
+    """
 
 
 class ServiceSettings(BaseSettings):
@@ -239,7 +294,9 @@ class ServiceSettings(BaseSettings):
     """
 
     zone: str = Field(default="", max_length=255)
-    """The availability zone, as in `broker.rack`. Callers prefer working replicas of their own zone."""
+    """The availability zone of this process, named as in the brokers' `broker.rack`. Callers prefer
+    a healthy replica of the service that is in their own zone.
+    """
     grpc: GrpcServerSettings = GrpcServerSettings()
     """gRPC server settings."""
     # With a default instance every field would count as set, and override its OTEL_* variable.

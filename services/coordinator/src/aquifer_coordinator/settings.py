@@ -11,7 +11,7 @@ class Dependency(Group):
     """A service that the coordinator calls."""
 
     endpoints: str
-    """Comma-separated host:port addresses."""
+    """Comma-separated `host:port` addresses of the service that the variable's name refers to."""
     client: GrpcClientSettings = GrpcClientSettings()
     """Client settings."""
 
@@ -24,17 +24,23 @@ class CoordinatorSettings(ServiceSettings):
     storage: Dependency
     """The storage service, which mirrors the journal to the bucket."""
     advertised: str | None = None
-    """The host:port at which brokers reach this process. Defaults to its listen address."""
+    """The `host:port` at which brokers reach this coordinator. It defaults to the address on which
+    the coordinator listens.
+    """
     producer_id_expiration_ms: PositiveInt = 86_400_000
-    """Replaces the brokers' `producer.id.expiration.ms` for coordinated topics."""
+    """Time after which the state of an inactive producer of a coordinated topic expires. For these
+    topics it replaces the brokers' `producer.id.expiration.ms`.
+    """
     await_mirror: bool = False
-    """Acknowledges a batch only once its offset is in the bucket, even if the database is known to
-    survive the loss of its machine. Adds one PUT of latency.
+    """If true, a batch is always acknowledged only after the journal entry with its offset has
+    reached the bucket. If false, that wait is skipped while the database is known to survive the
+    loss of its machine. The wait adds the latency of one PUT.
     """
 
     @field_validator("advertised")
     @classmethod
     def _one_address(cls, address: str | None) -> str | None:
+        """Requires a single `host:port` that brokers can connect to, so neither a wildcard host nor port 0."""
         if address is not None:
             host, _, port = address.rpartition(":")
             is_port = port.isascii() and port.isdigit() and 0 < int(port) < 2**16

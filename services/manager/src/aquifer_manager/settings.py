@@ -23,11 +23,17 @@ class RoleSettings(Group):
     """A plugin's class and properties."""
 
     class_name: str
-    """Dotted Python path of the implementation."""
+    """Dotted Python path of the plugin class through which the manager uses storage or metadata."""
     endpoints: str = ""
-    """Comma-separated host:port addresses of the service, passed to the plugin as `endpoints`."""
+    """Comma-separated `host:port` addresses of the service that the variable's name refers to. The
+    manager passes them to that service's client plugin as the property `endpoints`. The
+    `LINK_SOURCE` variables are for the services that a link's source cluster uses for tiering, if
+    they are not this cluster's.
+    """
     properties: dict[str, str] = Field(default_factory=dict, repr=False)
-    """Additional properties as JSON, passed unchanged to `configure`."""
+    """Further properties for the plugin class, as a JSON object. They are passed unchanged to the
+    plugin's `configure` method.
+    """
 
     @property
     def is_grpc(self) -> bool:
@@ -56,105 +62,148 @@ class ManagerSettings(ServiceSettings):
     broker_client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
     """Client settings for the brokers' BrokerLogService."""
     broker_plaintext_ports: tuple[int, ...] = ()
-    """JSON list of ports on which BrokerLogService is called without TLS or a token, while brokers move to TLS."""
+    """JSON list of ports, for use while brokers are being moved to TLS. If a broker's gRPC endpoint
+    (BrokerLogService) has one of these ports, the manager calls it without TLS or a token.
+    """
     data_dir: Path = Path("/var/lib/aquifer/manager")
-    """Directory of the index cache, local remote indexes and segments that are being rewritten;
-    rebuilt from the store if lost.
+    """Directory for cached segment indexes, for the manager's own index of remote segments, and for
+    segments that are being rewritten. If the directory is lost, its contents are rebuilt from the
+    store.
     """
 
     thread_pool_size: int = Field(default=10, ge=1, le=1000)
-    """`remote.log.manager.thread.pool.size`: maximum concurrent runs per task type; four times as
-    many for partition deletions.
+    """Maximum number of tasks of each type, such as copy or expiration, that run at once. The limit
+    for partition deletions is four times this value. It corresponds to Kafka's
+    `remote.log.manager.thread.pool.size`.
     """
     task_interval_ms: int = Field(default=30_000, ge=1, le=_INT32_MAX)
-    """`remote.log.manager.task.interval.ms`: delay after a successful run. A task with nothing to
-    do waits for a change instead, and runs at least every 120 intervals.
+    """Delay between a task's successful run and its next run, like Kafka's
+    `remote.log.manager.task.interval.ms`. A task that has nothing to do waits until its partition
+    changes, but for at most 120 times this interval.
     """
     task_retry_backoff_ms: int = Field(default=500, ge=1)
-    """`remote.log.manager.task.retry.backoff.ms`: initial backoff after a failed run."""
+    """Initial delay before a failed task is retried, like `remote.log.manager.task.retry.backoff.ms`."""
     task_retry_backoff_max_ms: int = Field(default=30_000, ge=1)
-    """`remote.log.manager.task.retry.backoff.max.ms`: maximum backoff after failed runs."""
+    """Maximum delay before a failed task is retried, like `remote.log.manager.task.retry.backoff.max.ms`."""
     task_retry_jitter: float = Field(default=0.2, ge=0, le=0.5)
-    """`remote.log.manager.task.retry.jitter`: random variation of the backoff, as a fraction."""
+    """Fraction by which the delay before a task's retry varies at random, like
+    `remote.log.manager.task.retry.jitter`.
+    """
     task_timeout_ms: int = Field(default=3_600_000, ge=1)
-    """A run that takes longer is cancelled and counts as failed."""
+    """If one run of a task takes longer than this, the run is cancelled and counts as failed."""
     copy_segments_per_run: int = Field(default=16, ge=1)
-    """Maximum segments copied in one run before yielding to other partitions."""
+    """Maximum number of segments that a partition's copy task uploads in one run, before other
+    partitions get their turn.
+    """
     copy_segments_at_once: int = Field(default=3, ge=1, le=64)
-    """Maximum concurrent uploads per partition while no other partition is waiting; they commit in offset order."""
+    """Maximum number of segments of one partition that are uploaded at once while no other
+    partition is waiting. The finished copies are committed to metadata in offset order.
+    """
     copy_timeout_ms: int = Field(default=1_800_000, ge=1)
     """Timeout of one segment upload."""
     copy_stall_timeout_ms: int = Field(default=60_000, ge=1)
     """An upload without progress for this long is aborted."""
     copy_runs_per_broker: int = Field(default=8, ge=1, le=1000)
-    """Maximum concurrent uploads per broker. Each partition gets one before a lagging partition gets more."""
+    """Maximum number of segments that are uploaded from one broker at once. Every waiting partition
+    gets one upload before a lagging partition gets a second.
+    """
     copy_stalled_after_ms: int = Field(default=5000, ge=1)
-    """An upload without progress for this long frees its task slot for other brokers."""
+    """An upload that makes no progress for this long stops counting against
+    `AQUIFER_MANAGER_THREAD_POOL_SIZE`, so that uploads from other brokers can run.
+    """
     copy_abandoned_after_ms: int = Field(default=3_600_000, ge=1)
-    """Age at which an unfinished copy counts as abandoned; must exceed the upload timeout."""
+    """Age at which an unfinished segment copy counts as abandoned, and can be deleted. It must
+    exceed `AQUIFER_MANAGER_COPY_TIMEOUT_MS`.
+    """
     scrub_grace_ms: int = Field(default=600_000, ge=0)
-    """Minimum age of a stored segment that metadata does not list before a scrub reports it."""
+    """A scrub reports a segment that is in the store but not in metadata only if the segment is at
+    least this old.
+    """
 
     merge_segments: bool = True
     """Whether small remote segments of diskless topics are merged."""
     rewrite_max_bytes_per_second: int = Field(default=64 * 1024**2, ge=1)
-    """Rate limit for what merging and compaction read and write together."""
+    """Limit on the bytes per second that merging and compaction read and write, all added together."""
     compaction_buffer_bytes: int = Field(default=320 * 1024**2, ge=1024)
-    """`log.cleaner.dedupe.buffer.size` for coordinated topics: maximum memory for the keys of one
-    compaction pass, at 32 bytes per key. Only what a pass needs is allocated.
+    """Maximum memory for the record keys of one compaction pass over a coordinated topic, at 32
+    bytes per key. A pass allocates only the memory that it needs. The setting corresponds to
+    Kafka's `log.cleaner.dedupe.buffer.size`.
     """
 
     reader_threads: int = Field(default=10, ge=1, le=1000)
-    """`remote.log.reader.threads`: maximum concurrent read plans and searches by timestamp. It
-    limits the reads themselves only for brokers with `aquifer.remote.fetch.path=manager`.
+    """Maximum number of concurrent lookups in remote segments, by offset or by timestamp, like
+    Kafka's `remote.log.reader.threads`. Reads of the records themselves count against this limit
+    only for brokers that have `aquifer.remote.fetch.path=manager`.
     """
     reader_max_pending_tasks: int = Field(default=100, ge=1, le=100_000)
-    """`remote.log.reader.max.pending.tasks`: maximum requests that wait for a reader thread; the excess is rejected."""
+    """Maximum number of requests that wait for a reader thread, like Kafka's
+    `remote.log.reader.max.pending.tasks`. Further requests are rejected.
+    """
     fetch_timeout_ms: int = Field(default=30_000, ge=1)
     """How long a remote read is retried if its caller set no deadline."""
     segment_lookup_ttl_ms: int = Field(default=2000, ge=0)
-    """How long offset-to-segment lookups are cached."""
+    """How long the manager caches which remote segment holds an offset."""
 
     retention_minutes: int | None = Field(default=None, ge=1, le=_INT32_MAX)
-    """`remote.log.retention.minutes`: overrides `retention.ms` of topics for remote segments."""
+    """Age limit for remote segments, which overrides the topics' `retention.ms`. It corresponds to
+    the broker key `remote.log.retention.minutes`.
+    """
     retention_bytes: int | None = Field(default=None, ge=0)
-    """`remote.log.retention.bytes`: overrides `retention.bytes` of topics for remote segments."""
+    """Size limit for a partition's remote segments, which overrides the topics' `retention.bytes`.
+    It corresponds to the broker key `remote.log.retention.bytes`.
+    """
 
     copy_max_bytes_per_second: int | None = Field(default=None, ge=1)
-    """Rate limit for this manager's copies from all brokers together, besides each broker's
-    `remote.log.manager.copy.max.bytes.per.second`; unset: no limit.
+    """Limit on the total rate at which this manager copies segments from all brokers. Each broker's
+    `remote.log.manager.copy.max.bytes.per.second` applies as well. If unset, the manager has no
+    limit of its own.
     """
     fetch_max_bytes_per_second: int | None = Field(default=None, ge=1)
-    """Rate limit for this manager's remote reads for all brokers together, besides each broker's
-    `remote.log.manager.fetch.max.bytes.per.second`; unset: no limit.
+    """Limit on the total rate at which this manager reads remote segments for all brokers. Each
+    broker's `remote.log.manager.fetch.max.bytes.per.second` applies as well. If unset, the manager
+    has no limit of its own.
     """
     quota_window_seconds: int = Field(default=11, ge=1)
-    """Averaging window of the quotas: `remote.log.manager.copy.quota.window.num` times the window size."""
+    """Period over which the copy and fetch rate limits are averaged. It corresponds to Kafka's
+    `remote.log.manager.copy.quota.window.num` multiplied by the length of one window.
+    """
 
     index_cache_bytes: int = Field(default=1024**3, ge=1)
-    """`remote.log.index.file.cache.total.size.bytes`: maximum size of the cached segment indexes on disk."""
+    """Maximum disk space for cached segment indexes, like Kafka's
+    `remote.log.index.file.cache.total.size.bytes`.
+    """
     index_cache_entries: int | None = Field(default=None, ge=1)
-    """Maximum files in the index cache; unset: no limit."""
+    """Maximum number of files in the cache of segment indexes. If unset, the number is not limited."""
 
     remote_index_rotate_bytes: int = Field(default=10 * 1024**2, ge=1, le=_INT32_MAX)
-    """`remote.log.index.rotate.bytes`: maximum size of one local remote log index."""
+    """Size at which the manager starts a new file in its on-disk index of a partition's remote
+    segments (`remote.log.index.rotate.bytes`).
+    """
     remote_index_rotate_ms: int = Field(default=7 * 24 * 3_600_000, ge=1)
-    """`remote.log.index.rotate.ms`: maximum time span of the records in one local remote log index."""
+    """Maximum span of record timestamps that one file covers in the manager's on-disk index of a
+    partition's remote segments (`remote.log.index.rotate.ms`).
+    """
     remote_index_unused_ms: int = Field(default=7 * 24 * 3_600_000, ge=1)
-    """Local remote indexes unused for this long are deleted."""
+    """The manager deletes its on-disk index of a partition's remote segments if the index has not
+    been used for this long.
+    """
 
     deletion_failure_topic_name: str = "__remote_segments_to_be_deleted"
-    """`remote.log.deletion.failure.topic.name`: topic that lists segments whose deletion is failing."""
+    """Kafka topic in which the manager lists the segments that it is failing to delete
+    (`remote.log.deletion.failure.topic.name`).
+    """
     deletion_failure_bootstrap_servers: str | None = None
-    """Brokers (host:port) that host the topic of failed deletions; unset: failures are logged and
-    retried, but not published.
+    """`host:port` addresses of the brokers that host the topic in which failed segment deletions
+    are listed. If unset, failed deletions are logged and retried, but are not written to a topic.
     """
     deletion_failure_client_properties: dict[str, SecretStr] = Field(default_factory=dict)
-    """Kafka client properties for the topic of failed deletions, as JSON: `security.protocol`, `sasl.*` and `ssl.*`."""
+    """Kafka client properties, as JSON, with which the manager writes to the topic that lists
+    failed segment deletions. They can be `security.protocol`, `sasl.*` and `ssl.*`.
+    """
 
     manifest_interval_ms: int = Field(default=30_000, ge=1)
-    """How often plain offset commits are saved in the cluster manifest, and so how much work
-    consumers repeat after a rebuild.
+    """Interval at which consumers' committed offsets are saved in the cluster manifest. After a
+    rebuild of the database, consumers repeat up to this much work.
     """
 
     link_source_metadata: RoleSettings = RoleSettings(class_name=_GRPC_METADATA)
@@ -164,20 +213,23 @@ class ManagerSettings(ServiceSettings):
     link_source_storage: RoleSettings = RoleSettings(class_name=_GRPC_STORAGE)
     """The storage service of that plugin."""
     wal_interval_ms: int = Field(default=10_000, ge=1)
-    """Interval at which the manager asks leaders which WAL files they still need, and deletes the others."""
+    """Interval at which the manager asks partition leaders which WAL files they still need, and
+    deletes the files that are no longer needed.
+    """
     wal_scan_interval_ms: int = Field(default=900_000, ge=1)
-    """Interval between listings of the store that find unregistered WAL files; the first runs at
-    startup. Files of coordinated topics are listed at least this often.
+    """Interval at which the manager lists the store to find WAL files that no broker has
+    registered. The first listing runs at startup. The WAL files of coordinated topics are also
+    listed at least this often.
     """
 
     lease_ms: int = Field(default=30_000, ge=100)
-    """A broker is unregistered after this long without a heartbeat."""
+    """The manager drops a broker's registration if the broker sends no heartbeat for this long."""
     observe_interval_ms: int = Field(default=5000, ge=1)
-    """Interval at which each broker is asked which of its logs have changed."""
+    """Interval at which the manager asks each broker which of the broker's logs have changed."""
     broker_call_timeout_ms: int = Field(default=10_000, ge=1)
-    """Timeout of calls to a broker, except uploads."""
+    """Timeout of the manager's calls to a broker, other than segment uploads."""
     stop_grace_ms: int = Field(default=10_000, ge=0)
-    """Grace period for running tasks on shutdown."""
+    """How long running tasks may continue when the manager shuts down."""
 
     @model_validator(mode="after")
     def _link_source_is_whole(self) -> Self:

@@ -14,65 +14,87 @@ class DatabaseSettings(Group):
     """PostgreSQL connection options."""
 
     dsn: SecretStr = SecretStr("postgresql://aquifer@127.0.0.1:5432/aquifer")
-    """A libpq connection string, as a postgresql:// URL or as key=value pairs. Beyond loopback,
-    `sslmode` defaults to `require`.
+    """A libpq connection string, as a `postgresql://` URL or as `key=value` pairs. Unless the host
+    is a loopback address, `sslmode` defaults to `require`.
     """
     password_file: Path | None = None
-    """A file that holds only the password. It is read for each new connection, so the password can rotate."""
+    """A file that holds only the database password. It is read for each new connection, so the
+    password can be rotated without a restart.
+    """
     rds_iam_region: str | None = Field(default=None, pattern=r"^[a-z]+(-[a-z0-9]+)+$")
-    """The AWS region of an RDS or Aurora database. Each new connection then signs in with an IAM
-    token instead of a password.
+    """The AWS region of an RDS or Aurora database. If it is set, each new connection signs in with
+    an IAM token instead of a password.
     """
     durable: bool = False
-    """States that the database loses no commit with its machine, for a managed service whose
-    replication is hidden. Acknowledgements then never wait for the bucket.
+    """Declares that the database keeps every commit even if its machine is lost. Set it for a
+    managed database whose replication Aquifer cannot see. Coordinated writes, transactions and new
+    group offsets are then acknowledged without waiting for their metadata to reach the bucket.
     """
     pooling: Literal["auto", "session", "transaction"] = "auto"
-    """Use `transaction` behind a transaction pooler, otherwise `session`. `auto` detects a pooler."""
+    """Set this to `transaction` if the service connects through a pooler in transaction mode, and
+    otherwise to `session`. With `auto`, the service detects such a pooler itself.
+    """
     pool_size: PositiveInt = 16
-    """Maximum pooled connections. Up to eight more are reserved for leases, and one listens for notifications."""
+    """Maximum number of pooled connections to PostgreSQL. Besides these, the service opens up to
+    eight connections that are reserved for leases, and one that listens for PostgreSQL's
+    notifications.
+    """
     pool_wait_s: PositiveFloat = 5.0
-    """Maximum wait for a free connection."""
+    """How long a request may wait for a free connection in the pool."""
     connect_timeout_s: PositiveInt = 3
-    """Connection timeout."""
+    """Timeout for opening a connection to PostgreSQL."""
     statement_timeout_ms: PositiveInt = 10_000
-    """Timeout of a statement and of an idle transaction."""
+    """How long an SQL statement may run, and how long a database transaction may stay idle."""
     lock_timeout_ms: PositiveInt = 5_000
-    """Lock wait timeout; also bounds how long a migration can block traffic."""
+    """How long an SQL statement may wait for a lock. This also limits how long a schema migration
+    can block other requests.
+    """
     attempts: PositiveInt = 4
-    """Maximum attempts of a transaction after a conflict or a lost connection."""
+    """Maximum number of attempts at a database transaction that fails because of a conflict or a
+    lost connection.
+    """
     retry_after_ms: PositiveInt = 500
     """Retry delay suggested to callers while PostgreSQL is unavailable."""
     auto_migrate: bool = True
-    """Migrates the schema at startup. If off, startup fails until `aquifer-metadata migrate` has run."""
+    """Whether the service migrates the database schema at startup. If false, the service refuses to
+    start with an older schema until you have run `aquifer-metadata migrate`.
+    """
 
 
 class ClusterSettings(Group):
     """Cluster management settings."""
 
     broker_lease_ms: PositiveInt = 9_000
-    """A broker loses its leadership after this long without a heartbeat. If unset, stateless brokers get 7000."""
+    """A broker that sends no heartbeat for this long loses the leadership of its partitions. Unless
+    you set this, stateless brokers use 7000 instead of the default.
+    """
     lease_check_interval_s: PositiveFloat = 0.5
-    """Interval between checks for expired leases."""
+    """Interval between checks for brokers whose lease has expired."""
     watch_poll_s: PositiveFloat = 0.2
-    """Interval at which watches poll while notifications do not arrive, as behind a pooler.
-    Otherwise they poll at most once a second.
+    """Interval at which the service polls the database for cluster changes while PostgreSQL's
+    notifications do not arrive, for example behind a connection pooler. While notifications arrive,
+    it polls at most once a second.
     """
     watch_heartbeat_s: PositiveFloat = 5.0
-    """Maximum interval between messages of a cluster watch."""
+    """Maximum time between two messages on the stream that sends cluster changes to a broker. If
+    nothing changes, a heartbeat is sent.
+    """
     default_partitions: PositiveInt | None = None
-    """Overrides the brokers' `num.partitions`. A broker with a disk still applies its own value if that is higher."""
+    """Default number of partitions of a new topic, in place of the brokers' `num.partitions`. A
+    broker with a disk still uses its own `num.partitions` if that is higher.
+    """
     default_replication_factor: PositiveInt | None = None
-    """Overrides the brokers' `default.replication.factor`. A broker with a disk still applies its
-    own value if that is higher.
+    """Default replication factor of a new topic, in place of the brokers'
+    `default.replication.factor`. A broker with a disk still uses its own
+    `default.replication.factor` if that is higher.
     """
     max_replication_factor: PositiveInt | None = None
-    """Highest replication factor accepted."""
+    """Highest replication factor that a topic may be given."""
     max_partitions_per_topic: PositiveInt = 10_000
     """Maximum number of partitions per topic."""
     wal_epoch_ms: int = Field(default=30_000, ge=100, le=3_600_000)
-    """Length of a WAL epoch, which must be equal on all replicas. A WAL file can be committed for
-    two to three epochs.
+    """Length of a WAL epoch. All replicas of the metadata service must have the same value. A
+    broker has between two and three epochs in which to commit a WAL file.
     """
 
     @model_validator(mode="after")
@@ -97,29 +119,41 @@ class RemoteLogSettings(Group):
     """Segment metadata settings."""
 
     watch_poll_s: PositiveFloat = 1.0
-    """Interval at which watches poll for missed notifications."""
+    """Interval at which the service polls the database for changes of segment metadata, in case it
+    has missed a notification from PostgreSQL.
+    """
     page_size: int = Field(default=500, ge=1, le=500)
-    """Page size of segment listings."""
+    """Number of segments that are read at once when segments are listed."""
     forget_batch: PositiveInt = 1_000
-    """Segments purged per transaction after a partition is deleted."""
+    """Number of segments whose metadata is removed in one database transaction, after their
+    partition has been deleted.
+    """
     forget_interval_s: PositiveFloat = 60.0
-    """Interval between checks for deleted partitions to purge."""
+    """Interval between checks for deleted partitions whose segment metadata can be removed from the
+    database.
+    """
     undelete_grace_s: float | None = Field(default=None, ge=0, le=10 * 365 * 86_400)
-    """How long deleted data stays in the trash; 0 disables the trash. Unset, it is 24 hours."""
+    """How long deleted data stays in the trash; 0 disables the trash. If unset, data stays for 24 hours."""
     final_deletion_topics: re.Pattern[str] | None = None
-    """Topics whose whole name matches this regular expression skip the trash. Apache Kafka needs it
-    in place of `aquifer.trash.enable`.
+    """Deleted data of the topics whose whole name matches this regular expression bypasses the
+    trash. Use it for topics of Apache Kafka, which cannot have the topic setting
+    `aquifer.trash.enable`.
     """
     history_days: PositiveInt = 90
-    """Retention of segment history. Entries that describe the current state are always kept."""
+    """How many days the database keeps the history of each segment's state changes. Entries that
+    describe a segment's current state are always kept.
+    """
     diskless_history_days: PositiveInt = 3
-    """Retention of the history of deleted segments of diskless topics, which are many and mostly
-    merged. It counts only if it is below `history_days`.
+    """How many days the database keeps the history of diskless topics' deleted segments. These
+    segments are numerous, because merging deletes most of them. The value applies only if it is
+    below `AQUIFER_METADATA_REMOTE_LOG__HISTORY_DAYS`.
     """
     prune_batch: PositiveInt = 1_000
-    """History entries examined per pruning transaction."""
+    """Number of entries of the segment history that one database transaction examines when old
+    entries are deleted.
+    """
     prune_interval_s: PositiveFloat = 21_600.0
-    """How often the history is pruned."""
+    """Interval between deletions of old entries from the segment history."""
 
 
 class MetadataSettings(ServiceSettings):

@@ -35,7 +35,7 @@ class S3Settings(Group):
     """The S3 store."""
 
     endpoint: str = "127.0.0.1:9000"
-    """URL, or host:port. That is reached with TLS unless it is loopback."""
+    """A URL, or `host:port`. Without a scheme, TLS is used unless the host is a loopback address."""
     bucket: str = "aquifer"
     """Bucket for the segments."""
     access_key: str = "aquifer"
@@ -43,43 +43,61 @@ class S3Settings(Group):
     secret_key: SecretStr = SecretStr("aquifer-secret")
     """Secret access key."""
     region: str = "us-east-1"
-    """Region of the bucket. If unset, an AWS endpoint names it, or else `AWS_REGION` or
-    `AWS_DEFAULT_REGION` unless the provider is `static`.
+    """Region of the bucket. If it is unset, the region is taken from the host name of an AWS
+    endpoint. Failing that, it is taken from `AWS_REGION` or `AWS_DEFAULT_REGION`, but only if the
+    credentials provider is not `static`.
     """
     secure: bool = False
-    """Uses TLS even for an endpoint on loopback."""
+    """Uses TLS even if the endpoint is a loopback address."""
     ca_file: Path | None = None
-    """PEM CA certificates to trust, reloaded on change; unset: certifi's roots."""
+    """PEM file with the CA certificates to trust for the store. It is reloaded when it changes. If
+    unset, the root certificates of Python's `certifi` package are trusted.
+    """
     credentials_file: Path | None = None
-    """AWS shared credentials file, reloaded on change; unset: the access key and secret key."""
+    """AWS shared credentials file, which is reloaded when it changes. If unset, the configured
+    access key and secret key are used.
+    """
     profile: str = "default"
-    """Profile in the credentials file."""
+    """Name of the profile to use in the AWS credentials file."""
     credentials_provider: Literal[
         "static", "environment", "web_identity", "container", "instance"
     ] = "static"
-    """The only source of credentials; `static` uses the two keys or the credentials file."""
+    """Where the credentials come from; there is no fallback to another source. `static` uses either
+    the configured access key and secret key, or the credentials file.
+    """
     credentials_endpoint: str | None = None
-    """URL of STS, the container agent or the instance metadata service; unset: from the provider's `AWS_*` variable."""
+    """URL from which temporary credentials are fetched: that of AWS STS, the container agent or the
+    instance metadata service. If unset, the URL comes from the `AWS_*` variable of the chosen
+    credentials provider.
+    """
     sse: Literal["none", "s3", "kms"] = "none"
-    """Server-side encryption requested for new objects; `none` leaves it to the bucket's default."""
+    """Server-side encryption to request for new objects. With `none`, the bucket's default
+    encryption applies.
+    """
     sse_kms_key_id: str | None = None
-    """KMS key for `sse=kms`; unset: the store's default key."""
+    """KMS key to use when server-side encryption is `kms`. If unset, the store's default key is used."""
     virtual_host_style: bool | None = None
-    """Uses virtual-hosted addressing; unset: path style, except on AWS."""
+    """Whether the bucket is named in the host name (virtual-hosted style) instead of in the URL's
+    path. If unset, virtual-hosted style is used for AWS, and path style for other stores.
+    """
     sign_payloads: bool = True
-    """Signs each payload's SHA-256 if there is no TLS. If off, only the CRC-32C is signed, which
-    saves a fifth of the CPU.
+    """Whether requests that are sent without TLS sign the SHA-256 hash of their body. If false,
+    only the body's CRC-32C checksum is signed, which saves a fifth of the CPU time.
     """
     create_bucket: bool = True
     """Creates the bucket when it is missing."""
     connections: PositiveInt = 32
-    """Maximum concurrent requests; read-ahead uses at most half."""
+    """Maximum number of concurrent requests to the store. Read-ahead uses at most half of them."""
     hedge_ratio: float = Field(default=0.04, ge=0, le=1)
-    """Maximum fraction of GETs and WAL uploads that are resent when their response is late; 0 disables this."""
+    """Maximum fraction of GETs and WAL file uploads that are sent a second time because the first
+    response is late. With 0, none are.
+    """
     connect_timeout_s: PositiveFloat = 5.0
-    """Connection timeout."""
+    """Timeout for opening a connection to the store."""
     read_timeout_s: PositiveFloat = 30.0
-    """Inactivity timeout of a request; an upload must send 256 KiB within it."""
+    """A request to the store fails if it makes no progress for this long. An upload must send at
+    least 256 KiB in that time.
+    """
     retry_timeout_s: PositiveFloat = 20.0
     """How long a request is retried while the store is unavailable."""
 
@@ -94,15 +112,21 @@ class CloudSettings(Group):
     """What the stores of Google and Azure have in common."""
 
     ca_file: Path | None = None
-    """PEM CA certificates to trust for the store, reloaded on change; unset: certifi's roots."""
+    """PEM file with the CA certificates to trust for the store. It is reloaded when it changes. If
+    unset, the root certificates of Python's `certifi` package are trusted.
+    """
     connections: PositiveInt = 32
-    """Maximum concurrent requests; read-ahead uses at most half."""
+    """Maximum number of concurrent requests to the store. Read-ahead uses at most half of them."""
     hedge_ratio: float = Field(default=0.04, ge=0, le=1)
-    """Maximum fraction of GETs and WAL uploads that are resent when their response is late; 0 disables this."""
+    """Maximum fraction of GETs and WAL file uploads that are sent a second time because the first
+    response is late. With 0, none are.
+    """
     connect_timeout_s: PositiveFloat = 5.0
-    """Connection timeout."""
+    """Timeout for opening a connection to the store."""
     read_timeout_s: PositiveFloat = 30.0
-    """Inactivity timeout of a request; an upload must send 256 KiB within it."""
+    """A request to the store fails if it makes no progress for this long. An upload must send at
+    least 256 KiB in that time.
+    """
     retry_timeout_s: PositiveFloat = 20.0
     """How long a request is retried while the store is unavailable."""
 
@@ -111,26 +135,30 @@ class GcsSettings(CloudSettings):
     """Google Cloud Storage."""
 
     bucket: str = ""
-    """Bucket for the segments, which must exist; required."""
+    """Bucket for the segments. This setting is required for Google Cloud Storage, and the bucket
+    must already exist.
+    """
     endpoint: str | None = None
-    """URL of a private endpoint or an emulator; unset: Google's."""
+    """URL of a private endpoint or an emulator. If unset, Google's public endpoint is used."""
     credentials_file: Path | None = None
-    """JSON key of a service account, or a configuration of workload identity federation; unset:
-    Application Default Credentials.
+    """File with the JSON key of a service account, or with a configuration for workload identity
+    federation. If unset, Google's Application Default Credentials are used.
     """
     anonymous: bool = False
-    """Uses no credentials, for an emulator. Required with an http:// endpoint."""
+    """Sends requests without credentials, which is meant for an emulator. It must be true if the
+    endpoint begins with `http://`.
+    """
 
 
 class AzureSettings(CloudSettings):
     """Azure Blob Storage."""
 
     account: str = ""
-    """Name of the storage account; required, unless the connection string has it."""
+    """Name of the Azure storage account. It is required unless the connection string names the account."""
     container: str = "aquifer"
     """Container for the segments."""
     endpoint: str | None = None
-    """URL of the account's Blob service; unset: `https://ACCOUNT.blob.core.windows.net`."""
+    """URL of the account's Blob service. It defaults to `https://ACCOUNT.blob.core.windows.net`."""
     account_key: SecretStr | None = None
     """Shared key of the account. Without a key, SAS token or connection string, Azure's
     `DefaultAzureCredential` is used.
@@ -138,7 +166,7 @@ class AzureSettings(CloudSettings):
     sas_token: SecretStr | None = None
     """Shared access signature with the permissions read, write, delete and list."""
     connection_string: SecretStr | None = None
-    """Connection string, in place of the account, endpoint and key."""
+    """Azure connection string, which you can give instead of the account name, endpoint and account key."""
     create_container: bool = True
     """Creates the container when it is missing."""
 
@@ -147,7 +175,7 @@ class FilesystemSettings(Group):
     """The filesystem store."""
 
     root: Path = Path("/var/lib/aquifer/segments")
-    """Directory of the segments."""
+    """Directory in which the `filesystem` backend stores the segments."""
 
 
 class TopicSettings(Group):
@@ -158,40 +186,51 @@ class TopicSettings(Group):
     zstd_level: int | None = Field(default=None, ge=1, le=MAX_LEVEL)
     """Compression level."""
     chunk_size_bytes: int | None = Field(default=None, ge=1, le=1 << 30)
-    """Target chunk size; a chunk ends at the first batch boundary at or after it."""
+    """Target size of a chunk. A chunk ends at the first batch boundary at which it has reached this size."""
 
 
 class CopySettings(Group):
     """Copy settings."""
 
     chunk_size_bytes: int = Field(default=CHUNK_BYTES, ge=1, le=1 << 30)
-    """Target chunk size; a chunk ends at the first batch boundary at or after it."""
+    """Target size of a chunk. A chunk ends at the first batch boundary at which it has reached this size."""
     codec: Codec = Codec.NONE
     """Chunk compression codec. Chunks that are already compressed or do not shrink are stored unchanged."""
     zstd_level: int = Field(default=DEFAULT_LEVEL, ge=1, le=MAX_LEVEL)
-    """Compression level; higher is smaller and slower."""
+    """zstd compression level. Higher levels make smaller chunks, but are slower."""
     topics: dict[str, TopicSettings] = Field(default_factory=dict)
-    """Per-topic overrides by name pattern, as JSON: `{"logs-*": {"codec": "zstd"}}`. The first match applies."""
+    """JSON object that maps patterns of topic names to their own `codec`, `zstd_level` or
+    `chunk_size_bytes`, as in `{"logs-*": {"codec": "zstd"}}`. The first pattern that matches a
+    topic applies.
+    """
     cpu_threads: PositiveInt | None = None
-    """Threads for hashing, compression and encryption; unset: one per CPU."""
+    """Number of threads for hashing, compression and encryption. If unset, there is one per CPU."""
     part_size_bytes: int = Field(default=32 * MIB, ge=5 * MIB, le=1 << 30)
     """Part size of multipart uploads; S3 requires at least 5 MiB."""
     single_put_max_bytes: int = Field(default=64 * MIB, ge=0, le=1 << 30)
     """Segments up to this size are uploaded in one request."""
     parallel_parts: int | None = Field(default=None, ge=1, le=64)
-    """Concurrent part uploads per copy, within the memory budget; unset: sized from the store's observed speed."""
+    """Number of parts that one segment copy uploads at once, as far as the memory budget for copies
+    allows. If unset, the number adapts to the store's observed speed.
+    """
     budget_bytes: PositiveInt = 160 * MIB
-    """Memory budget shared by all copies, for parts, chunks and indexes."""
+    """Memory that all running segment copies share for their upload parts, chunks and indexes."""
     timeout_s: PositiveFloat = 6 * 3600.0
-    """Maximum duration of a copy, regardless of the caller's deadline."""
+    """Maximum duration of one segment copy, even if the caller's deadline is later."""
     sweep_uploads_after_s: PositiveFloat = 24 * 3600.0
-    """Age at which an unfinished multipart upload is aborted; at least `timeout_s`."""
+    """Age at which an unfinished multipart upload is aborted. It must be at least
+    `AQUIFER_STORAGE_COPYING__TIMEOUT_S`.
+    """
     sweep_interval_s: PositiveFloat = 3600.0
-    """Interval between sweeps of unfinished uploads; the first runs at startup."""
+    """Interval between checks for unfinished multipart uploads to abort. The first check runs at startup."""
     sweep_objects_after_s: PositiveFloat = 24 * 3600.0
-    """Age, by the store's clock, at which the objects of failed copies are deleted; at least twice `timeout_s`."""
+    """Objects that failed copies left behind are deleted at this age, measured by the store's
+    clock. It must be at least twice `AQUIFER_STORAGE_COPYING__TIMEOUT_S`.
+    """
     sweep_objects_interval_s: PositiveFloat = 24 * 3600.0
-    """Interval between sweeps for failed copies. Each lists the whole store; the first runs at startup."""
+    """Interval between sweeps, which delete the objects that failed copies left behind. Each sweep
+    lists the whole store, and the first one runs at startup.
+    """
 
     @model_validator(mode="after")
     def _copies_end_before_they_are_garbage(self) -> Self:
@@ -206,13 +245,15 @@ class ReadSettings(Group):
     """Read settings."""
 
     chunk_cache_bytes: PositiveInt = 256 * MIB
-    """Memory budget for chunks, cached or being read."""
+    """Memory for the chunks of remote segments that are cached or are being read."""
     read_ahead_bytes: int = Field(default=96 * MIB, ge=0)
-    """Maximum read-ahead per sequential reader; 0 disables it. The amount adapts to the store's speed."""
+    """Maximum number of bytes that are read ahead for each sequential reader; 0 disables
+    read-ahead. Below this limit, the amount adapts to the store's speed.
+    """
     read_size_bytes: PositiveInt = 12 * MIB
     """Target size of a read request to the store, rounded up to whole chunks."""
     read_timeout_s: PositiveFloat = 60.0
-    """Timeout of a chunk request, including retries."""
+    """Timeout for reading chunks from the store, including retries."""
 
 
 class WalSettings(Group):
@@ -221,8 +262,9 @@ class WalSettings(Group):
     cache_bytes: PositiveInt = 256 * MIB
     """Memory budget for recently written or read WAL files. A file is downloaded once while it stays cached."""
     max_transfers: PositiveInt = 16
-    """Maximum concurrent WAL transfers in each direction. Each holds a file in memory. As many
-    uploads of up to 64 KiB may run beside them.
+    """Maximum number of concurrent uploads of WAL files, and separately of downloads. Each transfer
+    holds one file in memory. Small uploads, of up to 64 KiB, count against a separate limit of the
+    same size.
     """
 
 
@@ -230,7 +272,7 @@ class DiskCacheSettings(Group):
     """Chunks on disk, as they are stored; all worker processes share them, and they survive restarts."""
 
     folder: Path | None = None
-    """Directory of the disk cache; unset: disabled."""
+    """Directory in which chunks of remote segments are cached on disk. If unset, there is no disk cache."""
     capacity_bytes: PositiveInt = 10 * 1024 * MIB
     """Maximum size of the disk cache."""
 
@@ -239,10 +281,13 @@ class EncryptionSettings(Group):
     """Encryption of stored data."""
 
     key_ring_file: Path | None = None
-    """JSON file that lists the key-encryption keys, reloaded on change. Enables encryption of new segments."""
+    """The key ring: a JSON file that lists the key-encryption keys, and is reloaded when it
+    changes. Setting it turns on the encryption of new segments.
+    """
     login_key_file: Path | None = None
-    """File with a key that encrypts only the logins of links, where there is no key ring. It is
-    created if it is missing and its folder is writable.
+    """File with the key that encrypts the credentials with which links log in to their source
+    clusters. The key encrypts nothing else, and encrypts new credentials only if no key ring is
+    configured. A missing file is created if its directory is writable.
     """
 
 
@@ -250,15 +295,22 @@ class MetadataLinkSettings(Group):
     """The metadata service that describes this store."""
 
     endpoints: str = ""
-    """Comma-separated host:port addresses; required. With `none` the service runs alone: it has no
-    trash, detects no wrong bucket or second database, and finishes no stalled deletions.
+    """Comma-separated `host:port` addresses of the metadata service. This setting is required. With
+    `none`, the storage service runs without a metadata service: it then keeps no trash, cannot
+    detect a wrong bucket or a second database that uses the bucket, and does not finish segment
+    deletions that have stalled.
     """
     client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
     """gRPC client settings."""
     interval_s: PositiveFloat = 5.0
-    """Interval between checks for a wrong bucket, a missing safeguard, a second database and stalled deletions."""
+    """Interval at which the service checks for a wrong bucket, for a second database that uses the
+    bucket, for stalled segment deletions, and for a missing
+    [safeguard](../install/object-stores.md#safeguards).
+    """
     deletion_stalled_after_s: PositiveFloat = 10.0
-    """Age at which this service finishes a segment deletion that Apache Kafka started."""
+    """If Apache Kafka has begun to delete a segment and has not finished after this long, the
+    storage service finishes the deletion.
+    """
 
 
 class StorageSettings(ServiceSettings):
@@ -267,7 +319,9 @@ class StorageSettings(ServiceSettings):
     well_known_address = "127.0.0.1:7100"
 
     workers: int = Field(default=1, ge=1, le=64)
-    """Worker processes sharing the port and the disk cache. Memory budgets and connection limits apply per worker."""
+    """Number of worker processes, which share the port and the disk cache. Memory budgets and
+    connection limits apply to each worker separately.
+    """
     grpc: GrpcServerSettings = GrpcServerSettings(stream_window_bytes=MIB)
     """gRPC server settings. Each copy waiting for the upload budget buffers one flow control window."""
     backend: Backend = Backend.S3
@@ -275,7 +329,9 @@ class StorageSettings(ServiceSettings):
     key_prefix: str = ""
     """Prefix of every object key."""
     read_only: bool = False
-    """Refuses all writes and deletions, so that a recovery can be rehearsed while the cluster runs."""
+    """Makes the service refuse all writes and deletions. Use it to rehearse a recovery on the
+    bucket of a running cluster.
+    """
     metadata: MetadataLinkSettings = MetadataLinkSettings()
     """The metadata service that describes this store."""
     s3: S3Settings = Field(default_factory=S3Settings)  # keeps `model_fields_set` meaningful
@@ -297,8 +353,9 @@ class StorageSettings(ServiceSettings):
     disk_cache: DiskCacheSettings = DiskCacheSettings()
     """On-disk chunk cache."""
     limits_file: Path | None = None
-    """JSON file that limits copy, fetch, verify and delete, reloaded on change: `{"copy":
-    {"bytes_per_s": 104857600, "concurrency": 8}}`.
+    """JSON file that limits the rate and concurrency of the operations `copy`, `fetch`, `verify`
+    and `delete`, as in `{"copy": {"bytes_per_s": 104857600, "concurrency": 8}}`. It is reloaded
+    when it changes.
     """
     limits_check_interval_s: PositiveFloat = 1.0
-    """Interval between checks of the limits file."""
+    """Interval at which `AQUIFER_STORAGE_LIMITS_FILE` is checked for changes."""

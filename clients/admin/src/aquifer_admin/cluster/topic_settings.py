@@ -54,7 +54,11 @@ async def read_topic_settings(
 def topic_settings(
     snapshot: Snapshot, topic: TopicInfo, properties: Mapping[str, tuple[str, str | None]]
 ) -> list[Setting]:
-    """Combines a topic's configs with the answer of `read_default_properties`."""
+    """Returns every setting of a topic with its value and the value's source, sorted by name.
+
+    `properties` maps each broker property that sets a topic default to its value and scope, as
+    `read_default_properties` returns them.
+    """
     declared, stored = declared_configs(topic.configs), topic.configs
     stated, in_force = parsed_defaults(properties), parsed_defaults(properties, snapshot.defaults)
     disputes = {
@@ -64,6 +68,7 @@ def topic_settings(
     }
 
     def setting(name: str) -> Setting:
+        """Takes the value that a user set, or else one that the cluster added, or else the default."""
         if name in declared:
             if stored.get(name) != declared[name] and not conversion_of(stored):
                 warning = "It has no effect, because the cluster has made the topic coordinated."
@@ -76,6 +81,8 @@ def topic_settings(
         definition = TOPIC_DEFINITIONS[name]
         value = _text(in_force.get(name, definition.default))
         synonym = next((given for given in definition.synonyms if given in properties), None)
+        # `stated` has one broker's own defaults. `in_force` also applies the defaults that the
+        # brokers last agreed on, which take precedence.
         if value != _text(stated.get(name, definition.default)):
             source, synonym = Source.AGREED, None
         else:
@@ -92,6 +99,7 @@ def topic_settings(
 
 
 def _source_of(scope: str | None) -> Source:
+    """Maps a property's scope to its source: None is the file, "" all brokers, and an id one broker."""
     if scope is None:
         return Source.BROKER_FILE
     return Source.DYNAMIC_BROKER if scope else Source.DYNAMIC_CLUSTER

@@ -53,7 +53,11 @@ def token_identity(role: Role, token: str) -> str:
 
 
 def service_variables(name: str, tls: TlsPaths, identities: PurePath) -> dict[str, str]:
-    """Variables of storage, metadata, manager or coordinator, without the service's prefix."""
+    """Returns the TLS and authorization variables of a service, without the service's prefix.
+
+    `name` is `storage`, `metadata`, `manager` or `coordinator`. The service uses the same
+    certificate as a server and as a client of other services.
+    """
     pair = {"CERTIFICATE_FILE": str(tls.pem), "KEY_FILE": str(tls.pem)}
     own = prefixed("GRPC__TLS__", pair | {"CLIENT_CA_FILE": str(tls.ca)})
     own["GRPC__AUTH__IDENTITIES_FILE"] = str(identities)
@@ -75,19 +79,23 @@ def command_variables(tls: TlsPaths, token: PurePath) -> dict[str, str]:
 
 
 def plugin_properties(client: Mapping[str, str]) -> dict[str, str]:
-    """Gives the properties of a gRPC client to both managers of Apache Kafka's plugin."""
+    """Returns a gRPC client's properties under the prefixes of both the Kafka plugin's RSM and RLMM."""
     return prefixed("rsm.config.aquifer.", client) | prefixed("rlmm.config.aquifer.", client)
 
 
 def broker_listeners(client_address: str, internal_address: str) -> str:
-    """The value of `listeners` or `advertised.listeners` for `broker_properties`."""
+    """Returns a value for `listeners` or `advertised.listeners` with the names that `broker_properties` uses."""
     return f"CLIENT://{client_address},INTERNAL://{internal_address}"
 
 
 def broker_properties(
     tls: TlsPaths, *, identities: PurePath, users: PurePath, super_users: Iterable[str]
 ) -> dict[str, str]:
-    """Properties of a broker node, apart from its addresses: SASL for clients, mutual TLS for other brokers."""
+    """Returns the security properties of a broker node: SASL for clients, and mutual TLS between brokers.
+
+    The caller adds the addresses. `users` is the file of SASL users, and `identities` lists who may
+    call the broker's gRPC API.
+    """
     return prefixed("aquifer.", tls.properties()) | {
         "aquifer.auth.identities.file": str(identities),
         "listener.security.protocol.map": "CLIENT:SASL_SSL,INTERNAL:SSL",
@@ -104,7 +112,7 @@ def broker_properties(
 
 
 def admin_login(ca: PurePath, password: str) -> dict[str, str]:
-    """The client properties of the super user, for Kafka's tools and the command."""
+    """Returns the client properties with which Kafka's tools and `aquifer` log in as the super user."""
     login = {"username": ADMIN, "password": password}
     return SASL | {
         "sasl.jaas.config": format_login_module(_SCRAM_MODULE, login),

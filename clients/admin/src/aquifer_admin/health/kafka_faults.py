@@ -1,4 +1,9 @@
-"""The known faults of Apache Kafka's tiered storage, and the brokers that are exposed to them."""
+"""The known faults of Apache Kafka's tiered storage, and the brokers that are exposed to them.
+
+A *shield* is a workaround in Aquifer's Kafka plugin that prevents a fault. Most shields are part of
+the plugin's metadata manager (its RLMM). A broker's exact release may be unknown, so a `Release` is
+the range of versions that the broker may be running.
+"""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
@@ -21,13 +26,14 @@ class Fault:
     """A fault of Apache Kafka.
 
     Attributes:
-        key: Kafka's issue, or a name if none is known.
-        releases: the affected ones, as ranges that exclude their end.
-        condition: the topics for which `applies` is true, in words.
-        remedy: what helps other than the shield.
-        is_shielded: Aquifer's metadata manager prevents it.
-        is_shielded_by_storage: the storage manager does so instead, beside any metadata manager.
-        is_urgent: ordinary operation loses records through it.
+        key: The id of Kafka's issue, or a name if no issue is known.
+        releases: The affected releases, as ranges that exclude their end.
+        condition: Describes in words the topics for which `applies` is true.
+        remedy: What helps if the broker has no shield.
+        is_shielded: Aquifer's plugin prevents the fault, normally in its metadata manager.
+        is_shielded_by_storage: The shield is in the plugin's storage manager instead, so it works
+            with any metadata manager.
+        is_urgent: The fault loses records in ordinary operation.
     """
 
     key: str
@@ -58,6 +64,7 @@ class Fault:
 
 
 def _tiered_with(key: str, test: Callable[..., bool]) -> Callable[[ApacheTopic], bool]:
+    """Returns a predicate that accepts tiered topics whose value of the setting `key` passes `test`."""
     return lambda topic: topic.is_tiered and bool(topic.settings and test(topic.settings[key]))
 
 
@@ -72,7 +79,7 @@ FAULTS: Final = (
     Fault(
         key="KAFKA-20732",
         releases=[(_OLDEST, (4, 3, 2))],
-        condition="tiered, with `retention.bytes`",
+        condition="tiered topics with a `retention.bytes` limit",
         applies=_HAS_SIZE_LIMIT,
         danger=(
             "after a restart or a reassignment, a new leader can count its local log twice, and "
@@ -85,7 +92,7 @@ FAULTS: Final = (
     Fault(
         key="outdated-copied-offset",
         releases=[((4, 3, 2), NEWEST)],
-        condition="tiered, with `retention.bytes`",
+        condition="tiered topics with a `retention.bytes` limit",
         applies=_HAS_SIZE_LIMIT,
         danger="a new leader can count the latest copies twice, and delete as many bytes within retention.bytes",
         remedy="leave room in retention.bytes for what is copied in one remote.log.manager.task.interval.ms",
@@ -93,7 +100,7 @@ FAULTS: Final = (
     ),
     Fault(
         key="tiering-enabled-again",
-        condition="no longer tiered, with `remote.log.delete.on.disable`",
+        condition="topics whose tiering was turned off with `remote.log.delete.on.disable=true`",
         applies=_was_tiered,
         danger="if tiering is enabled again, local retention can delete segments before they are copied again",
         remedy="keep local.retention.ms and local.retention.bytes at -2 until copying has caught up",
@@ -101,7 +108,7 @@ FAULTS: Final = (
     ),
     Fault(
         key="discarded-producer-snapshot",
-        condition="tiered",
+        condition="all tiered topics",
         applies=lambda topic: topic.is_tiered,
         danger=(
             "a replica that starts after the tiered segments forgets open transactions, and as a "
@@ -114,7 +121,7 @@ FAULTS: Final = (
     Fault(
         key="KAFKA-16780",
         releases=[(_OLDEST, (4, 0, 0))],
-        condition="tiered",
+        condition="all tiered topics",
         applies=lambda topic: topic.is_tiered,
         danger=(
             "a read_committed consumer, as librdkafka's are by default, waits until the indexes "
@@ -128,7 +135,7 @@ FAULTS: Final = (
     ),
     Fault(
         key="unclean-election",
-        condition="tiered, with `unclean.leader.election.enable`",
+        condition="tiered topics with `unclean.leader.election.enable=true`",
         applies=_tiered_with("unclean.leader.election.enable", bool),
         danger="after an unclean election, consumers can get records from a remote segment that the election gave up",
         remedy="set unclean.leader.election.enable=false",
@@ -136,7 +143,7 @@ FAULTS: Final = (
     Fault(
         key="KAFKA-17801",
         releases=[(_OLDEST, (3, 9, 1))],
-        condition="tiered",
+        condition="all tiered topics",
         applies=lambda topic: topic.is_tiered,
         danger=(
             "a remote read can omit aborted transactions from its list, so that read_committed "
@@ -147,7 +154,7 @@ FAULTS: Final = (
     Fault(
         key="KAFKA-15931",
         releases=[(_OLDEST, (3, 9, 1)), ((4, 0, 0), (4, 0, 1))],
-        condition="tiered",
+        condition="all tiered topics",
         applies=lambda topic: topic.is_tiered,
         danger=(
             "a slow remote read can close a cached transaction index, and read_committed "
@@ -158,7 +165,7 @@ FAULTS: Final = (
     Fault(
         key="KAFKA-17995",
         releases=[(_OLDEST, (3, 9, 1))],
-        condition="tiered, with a `retention.ms` that reaches back before 1970",
+        condition="tiered topics whose `retention.ms` is longer than the time since 1970",
         applies=_tiered_with("retention.ms", lambda age_ms: age_ms > _AGE_OF_UNIX_TIME_MS),
         danger="no remote segment is deleted, not even by retention.bytes or DeleteRecords",
         remedy="set retention.ms=-1, or upgrade Kafka to 3.9.1 or later",
@@ -168,11 +175,13 @@ FAULTS: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Setup:
-    """A broker's release and shields.
+    """A broker's release, and which shields it lacks.
 
     Attributes:
-        has_other_manager: it lacks Aquifer's metadata manager, and so most shields.
-        broken: pairs of a fault's key and what the plugin's test of that shield has missed.
+        has_other_manager: The broker does not use Aquifer's metadata manager, and so lacks most
+            shields.
+        broken: The shields that failed the plugin's self-test, each as the fault's key and a
+            description of the problem.
     """
 
     release: Release
@@ -196,9 +205,11 @@ class _Setup:
 
 
 def fault_findings(cluster: ApacheCluster, *, with_doubtful: bool = False) -> Iterator[Finding]:
-    """Yields a finding for each fault and each kind of broker that has a replica of a topic to which the fault applies.
+    """Yields a finding for each fault to which brokers are exposed.
 
-    A fault that a broker's release may or may not have is named only if it is urgent, or `with_doubtful`.
+    A broker counts only if it hosts a replica of a topic to which the fault applies. Brokers with
+    the same release and shields share one finding. If it is uncertain whether a broker's release
+    has a fault, the fault is reported only if it is urgent or `with_doubtful` is true.
     """
     setups = _setups(cluster)
     for fault in FAULTS:
@@ -227,7 +238,7 @@ def releases_of(cluster: ApacheCluster) -> dict[int, str]:
 
 
 def _setups(cluster: ApacheCluster) -> dict[int, _Setup]:
-    """Describes the running brokers that tier."""
+    """Returns the release and shields of each running broker by id, unless its tiering is known to be off."""
     reports = {broker.report.broker_id: broker.report for broker in cluster.reports}
     setups = {}
     for broker_id in (broker.broker_id for broker in cluster.brokers if broker.alive):
@@ -236,7 +247,8 @@ def _setups(cluster: ApacheCluster) -> dict[int, _Setup]:
             continue
         level = cluster.metadata_levels.get(broker_id)
         if configs is not None and has_other_metadata_manager(configs):
-            # A report is from before the change of managers, and Kafka may have been replaced since.
+            # Only Aquifer's metadata manager sends reports. Any report is therefore from before the
+            # broker changed managers, and its Kafka version may be out of date.
             setups[broker_id] = _Setup(release=release_of("", level), has_other_manager=True)
             continue
         problems = report.shield_problems.items() if report else ()
@@ -250,6 +262,11 @@ def _setups(cluster: ApacheCluster) -> dict[int, _Setup]:
 def _finding(
     fault: Fault, setup: _Setup, cluster_id: str, broker_ids: Sequence[int], topics: set[str]
 ) -> Finding:
+    """Returns the finding for a fault on brokers that have the same setup.
+
+    It is an error only if their release certainly has the fault, and the fault is urgent or its
+    shield is broken.
+    """
     is_certain = fault.affects(setup.release)
     ids = ", ".join(map(str, broker_ids))
     who = f"brokers {ids} run" if broker_ids[1:] else f"broker {ids} runs"
@@ -266,6 +283,7 @@ def _finding(
 
 
 def _range_text(start: Version, end: Version) -> str:
+    """Describes the releases from `start` up to, but excluding, `end` in words."""
     if start == _OLDEST:
         return "all" if end == NEWEST else f"before {version_text(end)}"
     if end == NEWEST:

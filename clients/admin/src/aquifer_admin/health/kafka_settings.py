@@ -34,7 +34,12 @@ _MIB: Final = 1 << 20
 
 
 class _Range(NamedTuple):
-    """The harmless values of a broker's setting."""
+    """The range of values in which a broker's setting does no harm.
+
+    Attributes:
+        advised: The value that the remedy suggests.
+        effect: What a value outside the range does, as a clause that follows `key=value`.
+    """
 
     minimum: int
     maximum: int | None
@@ -70,7 +75,7 @@ _RANGES: Final = {
 
 
 class _Problem(NamedTuple):
-    """A wrong setting that several brokers may share. In the finding, `cause` follows their ids."""
+    """A wrong setting that several brokers may share. The finding puts their ids before `cause`."""
 
     key: str
     cause: str
@@ -89,11 +94,14 @@ class Checked:
 
 
 async def check_kafka(session: Session) -> Checked:
-    """Checks the cluster at `--bootstrap`.
+    """Checks the tiering setup of the Apache Kafka cluster at `--bootstrap`.
+
+    It covers the settings of brokers and topics, Kafka's known faults, the storage service, and
+    failing tiering tasks.
 
     Raises:
-        UsageError: the option is missing, or names the broker nodes.
-        AquiferError: Kafka or the metadata service cannot be asked.
+        UsageError: `--bootstrap` is missing, or points to Aquifer's broker nodes.
+        AquiferError: Kafka or the metadata service cannot be queried.
     """
     nodes = await session.metadata.snapshot()
     async with connect_to_apache(session, nodes) as kafka:
@@ -133,14 +141,19 @@ async def check_kafka(session: Session) -> Checked:
 def broker_findings(
     cluster: ApacheCluster, configs: Mapping[int, Mapping[str, str]]
 ) -> Iterator[Finding]:
-    """Yields a finding for each wrong setting, which names all brokers that have it."""
+    """Yields one finding for each wrong broker setting, naming all brokers that have that setting.
+
+    `configs` has each broker's settings by broker id. A further finding names the brokers that are
+    down, and so were not checked.
+    """
     reporting = {
         broker.report.broker_id for broker in cluster.reports if reports.is_reporting(broker)
     }
     tiers = any(topic.is_tiered for topic in cluster.topics)
     brokers = defaultdict(list)
     for broker_id, own in sorted(configs.items()):
-        # Beside brokers with the plugin, one without tiering only lacks their lines.
+        # A cluster that already tiers needs the migration procedure. The exception is a broker with
+        # tiering off while other brokers run the plugin: it only needs their settings.
         must_move = tiers and (own.get(managers.ENABLE) == "true" or not reporting)
         problems = list(_problems(own, tiers=must_move, is_reporting=broker_id in reporting))
         for key, effect, advised in low_limits(cluster, broker_id, own):
@@ -160,7 +173,11 @@ def broker_findings(
 def topic_findings(
     topics: Sequence[ApacheTopic], max_segment_bytes: int | None
 ) -> Iterator[Finding]:
-    """Finds the settings under which a tiered topic is not copied, or frees no disk."""
+    """Yields findings for settings that keep a tiered topic from being copied or from freeing disk space.
+
+    It also warns if no topic is tiered. `max_segment_bytes` is the largest segment that the storage
+    service accepts, or None if that is unknown.
+    """
     if not any(topic.is_tiered and not topic.is_gone for topic in topics):
         command = kafka_configs_command(
             "TOPIC", {"remote.storage.enable": True, "local.retention.ms": 3_600_000}
@@ -184,6 +201,14 @@ def topic_findings(
 
 
 def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) -> Iterator[_Problem]:
+    """Yields what is wrong with one broker's tiering settings.
+
+    Args:
+        configs: The broker's settings.
+        tiers: The cluster already has tiered data, so changing a manager class needs the migration
+            procedure.
+        is_reporting: The broker's plugin sends reports to this metadata service.
+    """
     is_on = configs.get(managers.ENABLE) == "true"
     if not is_on:
         remedy = f"add `{managers.ENABLE}=true` to server.properties, also on dedicated controllers"
@@ -236,7 +261,11 @@ def _bad_value(key: str, text: str, effect: str, advised: object, severity: Seve
 
 
 async def _unreadable_segments(session: Session, cluster: ApacheCluster) -> list[Finding]:
-    """Finds the segments of a previous plugin on brokers that no longer have that plugin."""
+    """Returns a finding for each topic with segments that its brokers cannot read.
+
+    These are segments that an earlier storage plugin wrote, if a broker does not have that plugin
+    configured.
+    """
     unable = {
         topic.topic_id
         for broker in cluster.reports

@@ -34,9 +34,9 @@ class ClientSettings:
     """How to reach a Kafka cluster.
 
     Attributes:
-        bootstrap: empty to ask the metadata service.
-        security: the `security.`, `ssl.` and `sasl.` properties.
-        tuning: all other properties, which only librdkafka takes, under its names.
+        bootstrap: The brokers' addresses. If it is empty, they come from the metadata service.
+        security: The `security.`, `ssl.` and `sasl.` properties.
+        tuning: All other properties, under librdkafka's names. Only librdkafka clients use them.
     """
 
     bootstrap: tuple[Address, ...] = ()
@@ -52,10 +52,14 @@ class ClientSettings:
         *,
         option: str = "--bootstrap",
     ) -> Self:
-        """Reads the values of `--bootstrap`, `--command-config` and `--property`. Errors call the first one `option`.
+        """Builds the settings from the values of `--bootstrap`, `--command-config` and `--property`.
+
+        `--bootstrap` and `--property` override the file. Properties of the file that the chosen
+        security protocol does not use are dropped. `option` is the name that error messages use for
+        `--bootstrap`.
 
         Raises:
-            InvalidConfigurationError: one is malformed. The message has no secret.
+            InvalidConfigurationError: A value is malformed. The message contains no secret.
         """
         given = _named_once(dict(map(_property, properties or ())))
         saved = without_membership(_named_once(read_properties(file))) if file else {}
@@ -81,10 +85,13 @@ class ClientSettings:
 
 
 class Security:
-    """The protocol and credentials for one listener. The `--tls-*` files fill in for missing properties.
+    """The security protocol and credentials for one listener.
+
+    If the properties name no trust store or key store, the files of the `--tls-*` options (`tls`)
+    are used.
 
     Raises:
-        InvalidConfigurationError: a property is invalid or would have no effect.
+        InvalidConfigurationError: A property is invalid or would have no effect.
     """
 
     def __init__(
@@ -102,7 +109,7 @@ class Security:
         self.aiokafka: dict[str, Any] = kafka_security.security_arguments(self._properties)
 
     def portable(self) -> dict[str, str]:
-        """The same settings for another machine, without any file."""
+        """Returns the settings in a form that refers to no local file, for use on another machine."""
         return portable(self._properties)
 
     def librdkafka(self) -> dict[str, Any]:
@@ -116,7 +123,11 @@ def security_of(properties: Mapping[str, str]) -> dict[str, str]:
 
 
 def _implied(properties: Mapping[str, str], tls: TlsClientSettings | None, listener: str) -> str:
-    """Infers the security protocol. A password is sent without TLS only if `security.protocol` says so."""
+    """Infers the security protocol when `security.protocol` is not given.
+
+    SASL properties always imply TLS, so that a password is sent in the clear only on explicit
+    request.
+    """
     if any(key.startswith("sasl.") for key in properties):
         return "SASL_SSL"
     return "SSL" if properties or (tls and listener != "PLAINTEXT") else "PLAINTEXT"
@@ -144,7 +155,7 @@ def _property(text: str) -> tuple[str, str]:
 
 
 def _named_once(properties: Mapping[str, str]) -> dict[str, str]:
-    """Gives a property one name, so that either overrides the other."""
+    """Renames properties to their Java names, so that both names of a property override each other."""
     for key in properties:
         kafka_security.check_spelling(key)
     return {kafka_security.JAVA_NAMES.get(key, key): value for key, value in properties.items()}

@@ -7,7 +7,11 @@ from aquifer_admin.services.connection import Session
 
 
 def admin_settings(session: Session) -> ClientSettings:
-    """A file is shared with `produce` and `consume`, so only `--property` is held to what applies here."""
+    """Returns the Kafka client settings, and refuses a `--property` that is not about security.
+
+    Other properties in the `--command-config` file are tolerated, because `produce` and `consume`
+    use the same file.
+    """
     given = session.options.kafka
     if tuning := ClientSettings.read(None, None, given.properties).tuning:
         raise typer.BadParameter(

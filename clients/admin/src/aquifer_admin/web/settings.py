@@ -1,4 +1,4 @@
-"""The console's own options, checked."""
+"""Parses and validates the command-line options of the web console."""
 
 import ipaddress
 import re
@@ -43,7 +43,7 @@ class Address:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TraceViewer:
-    """The user's own viewer. Its URL may hold `{trace_id}`."""
+    """An external trace viewer, such as Jaeger. Its URL may contain the placeholder `{trace_id}`."""
 
     url: str
 
@@ -117,7 +117,12 @@ def parse_hosts(texts: list[str]) -> frozenset[str]:
 
 
 def parse_viewer(text: str) -> TraceViewer:
-    """Parses an HTTP URL. Raises `UsageError`, also for credentials in it, which pages would show."""
+    """Parses the URL of `--trace-viewer`.
+
+    Raises:
+        UsageError: It is not an HTTP or HTTPS URL, or it contains credentials, which the console's
+            pages would reveal.
+    """
     if not re.fullmatch(r"https?://[^\s/@?#{}]+([/?#]\S*)?", text) or not text.isprintable():
         raise UsageError(
             f"invalid URL {quotable(text)!r}; --trace-viewer takes an http or https URL without"

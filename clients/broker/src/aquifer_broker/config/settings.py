@@ -20,7 +20,7 @@ def missing_setting(key: str, remedy: str) -> InvalidConfigurationError:
 
 @cache
 def keys_of(settings: type) -> dict[str, str]:
-    """The key of each field that names one."""
+    """Maps each `Annotated` field of a settings dataclass to the property key that it names."""
     hints = get_type_hints(settings, include_extras=True).items()
     return {name: hint.__metadata__[0] for name, hint in hints if get_origin(hint) is Annotated}
 

@@ -16,9 +16,11 @@ from aquifer_broker.config.keys.diskless_keys import (
 
 @dataclass(frozen=True, kw_only=True)
 class DisklessSettings:
-    """The keys that diskless topics use.
+    """The broker's settings for diskless topics.
 
-    `max_puts_per_s` is None if an explicit `puts_per_s` is the cap, and 0 if neither is set.
+    The *cap* is the highest rate at which WAL files that are not full are uploaded.
+    `max_puts_per_s` is the cap if the user has set it. It is None if the user has set only
+    `puts_per_s`, which is then the cap too. It is 0 if neither is set, and the default caps apply.
     """
 
     file_bytes: Annotated[int, "diskless.wal.file.bytes"]
@@ -34,13 +36,15 @@ class DisklessSettings:
 
     @cached_property
     def cap_per_s(self) -> float:
-        """The most uploads of files that are not full, early ones included."""
+        """The maximum uploads per second of files that are not full, including early uploads."""
         return self._explicit_cap_per_s or DEFAULT_CAP_PER_S
 
     @cached_property
     def higher_cap_per_s(self) -> float:
-        """Like `cap_per_s`, while a producer with one request in flight stays behind, or one that
-        sends each of many partitions alone.
+        """The cap that replaces `cap_per_s` while a producer with small requests is falling behind.
+
+        Such a producer has only one request in flight, or sends a separate request for each of many
+        partitions.
         """
         return self._explicit_cap_per_s or DEFAULT_HIGHER_CAP_PER_S
 

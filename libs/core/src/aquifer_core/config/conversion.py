@@ -1,8 +1,9 @@
 """The state of a topic that is being converted to a coordinated one.
 
-It is kept among the topic's configs, so brokers see it in step with the leaders, and the cluster
-manifest has it. Until the end the stored configs describe a leader-based topic, which is what a
-release without conversion takes it for.
+The state is stored among the topic's configs. Brokers therefore see it change together with the
+partitions' leaders, and the cluster manifest includes it. Until the conversion ends, the stored
+configs describe a leader-based topic, so a release that does not know conversions treats the topic
+as one.
 """
 
 from collections.abc import Mapping
@@ -45,10 +46,10 @@ class Wait(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Conversion:
-    """One phase of one attempt. No two phases of a topic are equal.
+    """The current phase of an attempt to convert a topic. A topic never has the same value twice.
 
     Attributes:
-        failures: Attempts that were given up.
+        failures: The number of attempts that were given up.
         failed_in: The phase in which the last attempt was given up.
         since_ms: When the phase began, by the database's clock; 0 before the first attempt.
     """
@@ -68,7 +69,10 @@ class Conversion:
 
 
 def conversion_of(stored: Mapping[str, str]) -> Conversion | None:
-    """Returns the state of a topic's conversion, or None if there is none. Stored by 0.3.0: any text under the key."""
+    """Returns the state of a topic's conversion, or None if the key is missing or malformed.
+
+    Stored by 0.3.0: any text under the key.
+    """
     if (text := stored.get(CONVERSION)) is None:
         return None
     try:

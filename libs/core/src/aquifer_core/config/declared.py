@@ -1,10 +1,12 @@
 """Distinguishes the topic configs that a user has set from those that the cluster has added.
 
-Both are stored in one map, so that every release reads the values in force. Where the cluster could
-have added a key, a marker beside it records that a user set it. Tools that reconcile topics are
-shown only what users have set: they would otherwise try to delete the rest forever.
+A config that a user has set is *declared*, and one that the cluster has added is *implied*. Both
+kinds are stored in one map, so that every release reads the values in force. A *marker* is an extra
+key in that map that records which kind a config is, where it could be either. Tools that reconcile
+topics are shown only the declared configs, because they would otherwise try forever to delete the
+implied ones.
 
-What a user has declared to no effect, such as a coordinated topic's replication factor, is stored
+A declared value that has no effect, such as a coordinated topic's replication factor, is stored
 under a key of its own.
 """
 
@@ -55,10 +57,11 @@ _MARKERS: Final = {
     key: f"aquifer.declared.{key}" for key in (REMOTE_STORAGE_ENABLE, EXPIRATION_PAUSED)
 }
 
-# Users normally set these two, so their markers record the opposite.
+# Users normally set these two keys, so their markers record that the cluster has set them.
 _COORDINATED: Final = {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator"}
 _IMPLIED_MARKERS: Final = {key: f"aquifer.implied.{key}" for key in _COORDINATED}
-# Stands for the mode's marker during a conversion. That marker would mean that the topic is coordinated already.
+# Replaces the marker of `diskless.mode` during a conversion, because the usual marker would mean
+# that the topic is already coordinated.
 _IMPLIED_CONVERSION: Final = "aquifer.implied.diskless.conversion"
 
 _UNUSED: Final = {key: f"aquifer.unused.{key}" for key in DISKLESS_VALUES}
@@ -78,12 +81,11 @@ INTERNAL_KEYS: Final = frozenset(
 def configs_to_store(
     configs: Mapping[str, str], before: Mapping[str, str] | None = None, given: Container[str] = ()
 ) -> dict[str, str]:
-    """A topic's configs with the implied ones and the markers.
+    """Returns the map to store for a topic: `configs` plus the implied configs and the markers.
 
-    A change to the mode `coordinator` is stored as a conversion.
-
-    A topic that becomes diskless without a mode gets `coordinator`. Stored configs without a mode
-    mean `leader`, and stay so.
+    A change of an existing topic to the mode `coordinator` is stored as the start of a conversion.
+    A topic that becomes diskless without naming a mode gets `coordinator`. A diskless topic that is
+    already stored without a mode is leader-based, and stays so.
 
     Args:
         configs: The configs of a new topic, or `before` with the changes applied.
@@ -95,6 +97,7 @@ def configs_to_store(
             replication factor, or leaves a conversion without a mode.
     """
     configs = _with_mode_deferred(configs, before, given)
+    # An implied value becomes declared if the change sets it, and is otherwise kept with its marker.
     for key, marker in _IMPLIED_MARKERS.items():
         if marker in (before or {}) and key in configs and key in given:
             configs.pop(marker, None)
@@ -107,6 +110,7 @@ def configs_to_store(
     _keep_link(configs, before or {})
     _keep_protection(configs, before or {})
     stored = {**configs, **implied_configs(configs, before)}
+    # A key that the cluster could have added needs a marker to count as declared.
     for key, marker in _MARKERS.items():
         is_declared = key in configs and (
             before is None or key in given or marker in configs or not _may_be_added(key, before)
@@ -119,7 +123,7 @@ def configs_to_store(
 
 
 def with_implied_mode(configs: Mapping[str, str]) -> dict[str, str]:
-    """The configs of a new topic that the cluster makes coordinated. What a user has set stays as it is."""
+    """Adds the configs that make a topic coordinated, marked as implied. Values in `configs` are kept."""
     implied: dict[str, str] = {}
     for key in _COORDINATED.keys() - configs.keys():
         implied |= {key: _COORDINATED[key], _IMPLIED_MARKERS[key]: "true"}
@@ -127,7 +131,7 @@ def with_implied_mode(configs: Mapping[str, str]) -> dict[str, str]:
 
 
 def with_diskless_default(configs: Mapping[str, str]) -> Mapping[str, str]:
-    """The configs of a new topic, which is coordinated if it is diskless and names no mode."""
+    """Adds the implied mode `coordinator` to the configs of a diskless topic that names no mode."""
     return with_implied_mode(configs) if is_true(configs, DISKLESS_ENABLE) else configs
 
 
@@ -138,9 +142,10 @@ def with_factor(stored: Mapping[str, str], replication_factor: int) -> dict[str,
 
 
 def declared_factor(stored: Mapping[str, str]) -> int | None:
-    """The replication factor that a coordinated topic was given.
+    """Returns the replication factor that was declared for a coordinated topic, or None.
 
-    It is None after a default of 1. Stored by 0.4.0: topics without it.
+    No factor is stored for a topic that was created with the default factor while that was 1.
+    Stored by 0.4.0: topics without it.
     """
     text = stored.get(REPLICATION_FACTOR, "")
     is_number = text.isdecimal() and len(text) <= len(str(REPLICAS.most))
@@ -163,8 +168,9 @@ def requested_configs(stored: Mapping[str, str]) -> dict[str, str]:
 
 
 def described_configs(stored: Mapping[str, str]) -> dict[str, str]:
-    """The requested configs with the mode of a diskless topic spelt out, so that a tool which sends
-    them back changes nothing.
+    """Returns `requested_configs`, with an explicit `diskless.mode` if the topic is diskless.
+
+    A tool that sends these configs back then changes nothing.
     """
     requested = requested_configs(stored)
     mode = diskless_mode(requested)
@@ -172,7 +178,10 @@ def described_configs(stored: Mapping[str, str]) -> dict[str, str]:
 
 
 def declared_configs(stored: Mapping[str, str]) -> dict[str, str]:
-    """The configs of a topic that a user has set."""
+    """Returns the configs that a user has set, including those that have no effect.
+
+    Internal keys and implied configs are left out.
+    """
     requested = requested_configs(stored)
     return {
         key: value
@@ -184,13 +193,16 @@ def declared_configs(stored: Mapping[str, str]) -> dict[str, str]:
 
 
 def operator_configs(stored: Mapping[str, str]) -> dict[str, str]:
-    """The declared configs, and a recovery's pause of expiration, which an operator must see and can delete."""
+    """Returns the declared configs, plus the key with which a recovery has paused expiration.
+
+    An operator must see that key, and can delete it.
+    """
     paused = {key: stored[key] for key in (EXPIRATION_PAUSED,) if key in stored}
     return declared_configs(stored) | paused
 
 
 def implied_of(stored: Mapping[str, str]) -> dict[str, str]:
-    """The stored configs that follow from a topic being diskless, now or earlier."""
+    """Returns the stored configs that the cluster has added because the topic is or was diskless."""
     shown = operator_configs(stored).keys() - unused_configs(stored).keys()
     hidden = stored.keys() - shown - (INTERNAL_KEYS - {DISKLESS_USED})
     return {key: stored[key] for key in sorted(hidden)}
@@ -199,7 +211,16 @@ def implied_of(stored: Mapping[str, str]) -> dict[str, str]:
 def _with_mode_deferred(
     configs: Mapping[str, str], before: Mapping[str, str] | None, given: Container[str]
 ) -> dict[str, str]:
-    """Begins, continues or cancels a conversion. A request that replaces all configs deletes `CONVERSION`."""
+    """Returns `configs` with the state of a conversion begun, continued or cancelled.
+
+    An existing topic does not get the mode `coordinator` at once: it gets the key `CONVERSION`
+    instead. That key is recomputed from `before`, because a request that replaces all configs
+    deletes it.
+
+    Raises:
+        InvalidConfigurationError: The change removes the mode of a topic that is being converted,
+            but leaves the topic diskless.
+    """
     stored = _without_conversion(configs)
     if before is None or is_coordinated(before):
         return stored
@@ -208,12 +229,15 @@ def _with_mode_deferred(
     is_bare = is_true(configs, DISKLESS_ENABLE) and DISKLESS_MODE not in configs
     is_untouched = DISKLESS_MODE not in given and CONVERSION not in given
     if is_bare and (was_implied or not is_true(before, DISKLESS_ENABLE)):
+        # The user made the topic diskless without naming a mode, which implies `coordinator`.
         stored |= {CONVERSION: str(current or Conversion()), _IMPLIED_CONVERSION: "true"}
     elif is_coordinated(configs) or (current and is_untouched and not was_implied):
+        # The user asks for `coordinator`, or asked earlier and this change leaves the mode alone.
         stored.pop(DISKLESS_MODE, None)
         stored[CONVERSION] = str(current or Conversion())
     elif is_converting_compacted(before):
-        # It was never diskless, and only a conversion may tier it.
+        # The conversion of a compacted topic is cancelled. That topic was never diskless, and may
+        # be tiered only during a conversion.
         for key in (DISKLESS_ENABLE, REMOTE_STORAGE_ENABLE):
             stored.pop(key, None)
     elif current and is_bare:
@@ -232,8 +256,11 @@ def _without_conversion(configs: Mapping[str, str]) -> dict[str, str]:
 def _set_unused_aside(
     configs: dict[str, str], before: Mapping[str, str], given: Container[str]
 ) -> None:
-    """Moves values that a diskless topic cannot have to keys of their own, if the cluster made it
-    diskless. Kafka accepts them for a plain topic.
+    """Moves each value that a diskless topic cannot have to its `aquifer.unused.` key, in place.
+
+    This applies if the cluster made the topic diskless, not the user, or if the key was set aside
+    before. Such values are not refused, because Kafka accepts them for the plain topic that the
+    user asked for.
     """
     for key, unused in _UNUSED.items():
         if key in given:
@@ -244,8 +271,10 @@ def _set_unused_aside(
 
 
 def _keep_factor(configs: dict[str, str], before: Mapping[str, str]) -> None:
-    """Keeps the replication factor through a request that replaces all configs, and drops it with a
-    cancelled conversion.
+    """Carries the declared replication factor over from `before` if `configs` lacks it, in place.
+
+    A request that replaces all configs would otherwise lose the factor. The factor is dropped if
+    the topic is neither coordinated nor being converted, as after a cancelled conversion.
     """
     text = configs.pop(REPLICATION_FACTOR, before.get(REPLICATION_FACTOR))
     if text is not None and _has_factor(configs):
@@ -255,7 +284,7 @@ def _keep_factor(configs: dict[str, str], before: Mapping[str, str]) -> None:
 
 
 def _keep_link(configs: dict[str, str], before: Mapping[str, str]) -> None:
-    """Keeps a topic's link through a request that replaces all configs. Only the link itself changes it."""
+    """Carries a topic's link over from `before`, in place, and refuses a request that changes the link."""
     if link_of(configs) not in (None, link_of(before)):
         raise refusal(LINKED, configs[LINKED], "the cluster manages this config; remove it")
     if link_of(before):
@@ -263,7 +292,7 @@ def _keep_link(configs: dict[str, str], before: Mapping[str, str]) -> None:
 
 
 def _keep_protection(configs: dict[str, str], before: Mapping[str, str]) -> None:
-    """Keeps what the topic's source has said of its protection through every request."""
+    """Carries the `PROTECTED` key over from `before`, in place, and refuses a request that changes it."""
     if configs.get(PROTECTED) not in (None, before.get(PROTECTED)):
         raise refusal(PROTECTED, configs[PROTECTED], "the cluster manages this config; remove it")
     if PROTECTED in before:
@@ -275,6 +304,7 @@ def _has_factor(stored: Mapping[str, str]) -> bool:
 
 
 def _may_be_added(key: str, stored: Mapping[str, str]) -> bool:
+    """Whether the cluster itself could have added `key` to a topic with these configs."""
     if key == REMOTE_STORAGE_ENABLE:
         return may_have_placeholders(stored)
     return key == EXPIRATION_PAUSED

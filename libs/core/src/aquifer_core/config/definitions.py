@@ -71,14 +71,15 @@ class Definition:
 
     def __post_init__(self) -> None:
         if self.counts_elsewhere:
-            doc = f"{self.doc} No effect on the broker: set {self.counts_elsewhere}."
+            doc = f"{self.doc} No effect on the broker: set {self.counts_elsewhere} instead."
             object.__setattr__(self, "doc", doc)
 
     def parse(self, text: str, name: str | None = None) -> Any:
-        """Parses and validates a value.
+        """Parses and validates a value. Errors use `name` if it is given, for example for an alias.
 
         Raises:
-            InvalidConfigurationError: names key, value and remedy.
+            InvalidConfigurationError: The value is invalid. The message names the key, the value
+                and the remedy.
         """
         name = name or self.name
         try:
@@ -138,6 +139,7 @@ def parse_all(definitions: Iterable[Definition], properties: Mapping[str, str]) 
 
 
 def _value(definition: Definition, properties: Mapping[str, str]) -> Any:
+    """Returns a key's parsed value from its name or any alias, or the default if none of them is set."""
     given = [name for name in (definition.name, *definition.aliases) if name in properties]
     if not given:
         return definition.default

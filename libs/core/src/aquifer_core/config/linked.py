@@ -1,7 +1,7 @@
 """The state of a coordinated topic that a link copies from another cluster.
 
-It is kept among the topic's configs, so brokers see it in step with the homes, and the cluster
-manifest and the trash have it.
+The state is stored among the topic's configs. Brokers therefore see it change together with the
+partitions' homes, and the cluster manifest and the trash include it.
 """
 
 from collections.abc import Mapping
@@ -49,7 +49,10 @@ class Linked(NamedTuple):
 
 
 def link_of(stored: Mapping[str, str]) -> Linked | None:
-    """Returns a topic's link, or None. Stored by 0.4.0: any text under the key."""
+    """Returns a topic's link, or None if the key is missing or malformed.
+
+    Stored by 0.4.0: any text under the key.
+    """
     if (text := stored.get(LINKED)) is None:
         return None
     match text.split(","):

@@ -1,6 +1,7 @@
-"""Finds values in a properties file that Java reads without a word, but not as their author meant them.
+"""Finds values in a properties file that Java accepts silently, but not as their author meant them.
 
-`javaproperties` alone decides what a line means, so a file that passes means what it means to Kafka.
+This module only detects mistakes. The `javaproperties` library alone decides what a line means, so
+a file that passes the checks means the same here as it does to Kafka.
 """
 
 import re
@@ -31,16 +32,18 @@ def _loses_backslash(key: str, source: str) -> bool:
 
 
 def find_value_mistake(key: str, entry: KeyValue) -> str | None:
-    """Describes a lost backslash, or quotes or a comment that would become part of the value.
+    """Returns a description of a mistake in an entry's value, or None if there is no mistake.
 
-    It never quotes the value.
+    A mistake is a backslash that parsing would drop, or quotes or a comment that would become part
+    of the value. The description never includes the value.
 
-    `key` is the property that gets the value. In a config provider's file, the entry has another
-    key.
+    `key` is the property that receives the value. It differs from `entry.key` if the entry is in a
+    config provider's file.
     """
     if _loses_backslash(key.lower(), entry.source) or re.search("[\ud800-\udfff]", entry.value):
         return rf"the value of {entry.key} would lose a backslash; write it as \\"
-    # An escaped character is deliberate, so it is hidden. JAAS has quotes and comments of its own.
+    # An escaped character is deliberate, so it is masked with `_`. JAAS values are exempt, because
+    # their syntax has quotes and comments of its own.
     written = _ESCAPE.sub(lambda escape: "" if "\n" in escape[1] else "_", entry.source)
     mistake = find_quotes_or_comment(_KEY.sub("", written, count=1))
     if mistake and not key.lower().endswith("sasl.jaas.config"):

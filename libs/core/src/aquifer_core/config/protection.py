@@ -1,8 +1,8 @@
-"""Whether ACLs protect a topic's records in the cluster that they come from.
+"""Records whether ACLs protect a copied topic's records in the cluster that they come from.
 
-A link or a read replica records that among the topic's configs. It thus stays through a promotion,
-the trash and a rebuild. No request can change it, because any client of a broker without an
-authorizer may change configs.
+A link or a read replica stores the answer among the topic's configs, so that it survives a
+promotion, the trash and a rebuild. No request can change the answer, because any client of a broker
+without an authorizer may change configs.
 """
 
 from collections.abc import Mapping
@@ -15,9 +15,10 @@ PROTECTED: Final = "aquifer.protected.at.source"
 
 
 def protection_of(stored: Mapping[str, str]) -> bool | None:
-    """Whether the source protects a topic; None for a copy whose source has not said.
+    """Returns whether ACLs protect a topic at its source, or None if the source has not said.
 
-    Stored by 0.7.0: only such copies.
+    The result is False for a topic that was never copied from a source. Stored by 0.7.0: only
+    copies whose source has not said.
     """
     if PROTECTED in stored:
         return stored[PROTECTED] != "false"
@@ -30,12 +31,18 @@ def is_protected(stored: Mapping[str, str]) -> bool:
 
 
 def is_news(known: bool | None, found: bool | None) -> bool:
-    """Whether what was found at the source replaces what is known. A topic never loses its protection."""
+    """Whether the protection that was `found` at the source should replace the `known` value.
+
+    None means unknown. A topic that is known to be protected stays protected.
+    """
     return found is not None and not known and found != known
 
 
 def with_protection(stored: Mapping[str, str], found: bool | None) -> dict[str, str]:
-    """The configs of a copy after a look at its source. None stands for a source that has not said."""
+    """Returns a copied topic's configs, updated with the protection that was `found` at its source.
+
+    `found` is None if the source has not said.
+    """
     if is_news(protection_of(stored), found):
         return {**stored, PROTECTED: str(found).lower()}
     return dict(stored)

@@ -47,7 +47,11 @@ def counted_bytes(configs: Mapping[str, str]) -> int:
 
 
 def _counted(configs: Mapping[str, str]) -> list[tuple[str, str]]:
-    """Leaves out short values of Kafka's topic configs, so that retention can be changed on a full topic."""
+    """Returns the configs that count toward the limits.
+
+    Short values of known topic configs and internal keys do not count, so that retention can still
+    be changed on a topic whose configs are at the limit.
+    """
     return [
         (key, value)
         for key, value in configs.items()

@@ -18,12 +18,13 @@ class NotUtf8Error(ValueError):
 
 
 def decode_edited_text(data: bytes) -> str:
-    """Returns a file's text, with LF line endings.
+    """Decodes a file's content as UTF-8, and converts its line endings to LF.
 
-    Joining files on Windows leaves byte order marks inside, and Ctrl-Z at the end. Both are dropped.
+    Concatenating files on Windows can leave byte order marks in the middle and a Ctrl-Z at the end.
+    Both are removed.
 
     Raises:
-        NotUtf8Error: The data is not UTF-8, or has a NUL. The message quotes none of it.
+        NotUtf8Error: The data is not UTF-8, or contains a NUL. The message quotes none of the data.
     """
     text = _LINE_END.sub("\n", data.decode("utf-8-sig", "surrogateescape"))
     if found := _NOT_TEXT.search(text):

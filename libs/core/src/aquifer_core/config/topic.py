@@ -70,7 +70,10 @@ _LARGEST_RECORD_BYTES: Final = INT_MAX - 8
 _UNIT_MS: Final = {"minutes": 60_000, "hours": 3_600_000}
 _FREE_FORM_PREFIX: Final = "aquifer."
 _NO_COPY_LAG: Final = "No effect: a segment is copied as soon as it is eligible."
-_THROTTLED: Final = "Replicas subject to the replication rate limit: `*` or partition:broker pairs."
+_THROTTLED: Final = (
+    "The replicas whose replication is throttled: `*` for all, or a list of "
+    "`partition:broker` pairs."
+)
 _COMPACTION_LAGS: Final = ("min.compaction.lag.ms", "max.compaction.lag.ms")
 _KEEP_ALL: Final = "cleanup.policy=delete, retention.ms=-1 and retention.bytes=-1"
 _REMOVED: Final = "No effect: removed in Kafka 4.0."
@@ -81,8 +84,8 @@ _TABLE: Final = (
         _B,
         False,
         (
-            "Suspends compaction and retention by time and size. Set by "
-            "`aquifer metadata rebuild`, removed by `aquifer metadata confirm`."
+            "Suspends the topic's compaction and its retention by time and by size. `aquifer "
+            "metadata rebuild` sets this key, and `aquifer metadata confirm` removes it."
         ),
     ),
     define(
@@ -90,8 +93,8 @@ _TABLE: Final = (
         _B,
         True,
         (
-            "Keeps the topic's deleted segments, and the topic if it is deleted, in the trash for "
-            "the cluster's grace period."
+            "Whether the topic's deleted segments stay in the trash for the cluster's grace "
+            "period. The same applies to the whole topic if it is deleted."
         ),
     ),
     define(
@@ -99,8 +102,9 @@ _TABLE: Final = (
         _LIST,
         ("delete",),
         (
-            "`delete` applies retention. `compact` keeps the latest record of each key; of the "
-            "tiered topics, only coordinated ones allow it. Both can be set."
+            "`delete` removes old records according to the retention settings, and `compact` "
+            "keeps the latest record of each key. You can set both. A topic with remote storage "
+            "allows `compact` only if it is a coordinated topic."
         ),
         validator=each_of("delete", "compact"),
         synonyms=("log.cleanup.policy",),
@@ -151,8 +155,9 @@ _TABLE: Final = (
         _B,
         False,
         (
-            "Writes records straight to object storage. The topic becomes coordinated for good, "
-            "unless `diskless.mode` is `leader`."
+            "Makes the topic diskless, so that its records are written directly to the object "
+            "store. Unless `diskless.mode` is `leader`, the topic becomes a coordinated topic, "
+            "which cannot be undone."
         ),
     ),
     define(
@@ -160,9 +165,11 @@ _TABLE: Final = (
         _S,
         None,
         (
-            "What orders the batches of a diskless topic: the batch `coordinator`, which converts "
-            "an existing topic permanently, or the partition's `leader`. Unset: a topic that "
-            "becomes diskless gets `coordinator`, and a diskless one keeps its mode."
+            "Which process assigns the offsets of a diskless topic: `coordinator` for the batch "
+            "coordinator, or `leader` for the partition's leader. Setting `coordinator` on an "
+            "existing topic converts the topic permanently. If this is unset, a topic that "
+            "becomes diskless gets `coordinator`, and a topic that is already diskless keeps its "
+            "mode."
         ),
         validator=one_of("leader", "coordinator"),
     ),
@@ -194,7 +201,7 @@ _TABLE: Final = (
     non_negative_int(
         "index.interval.bytes",
         4096,
-        "Bytes of log between two index entries.",
+        "Number of bytes of records between two entries of a segment's index.",
         synonyms=("log.index.interval.bytes",),
     ),
     positive_int(
@@ -205,7 +212,10 @@ _TABLE: Final = (
         "local.retention.bytes",
         _L,
         _SAME_AS_TOTAL,
-        "Bytes of a tiered partition kept on the broker's disk; -2 uses `retention.bytes`.",
+        (
+            "How many bytes of a tiered partition are kept on the broker's disk. With -2, the "
+            "value of `retention.bytes` applies."
+        ),
         validator=at_least(-2),
         synonyms=("log.local.retention.bytes",),
     ),
@@ -213,14 +223,20 @@ _TABLE: Final = (
         "local.retention.ms",
         _L,
         _SAME_AS_TOTAL,
-        "How long records of a tiered topic stay on the broker's disk; -2 uses `retention.ms`.",
+        (
+            "How long the records of a tiered topic stay on the broker's disk. With -2, the value "
+            "of `retention.ms` applies."
+        ),
         validator=at_least(-2),
         synonyms=("log.local.retention.ms",),
     ),
     positive_long(
         "max.compaction.lag.ms",
         LONG_MAX,
-        "Age at which an uncompacted record forces a segment roll and compaction.",
+        (
+            "Once an uncompacted record is this old, its segment is rolled if necessary and the "
+            "log is compacted."
+        ),
         synonyms=("log.cleaner.max.compaction.lag.ms",),
     ),
     define(
@@ -264,7 +280,7 @@ _TABLE: Final = (
         "min.cleanable.dirty.ratio",
         ConfigType.DOUBLE,
         0.5,
-        "Uncompacted fraction of a log at which compaction starts.",
+        "Compaction starts when this fraction of a log has not been compacted yet.",
         synonyms=("log.cleaner.min.cleanable.ratio",),
         validator=between(0, 1),
     ),
@@ -277,18 +293,32 @@ _TABLE: Final = (
     positive_int(
         "min.insync.replicas",
         1,
-        "In-sync replicas required to accept a write with acks=all; capped at the replication factor.",
+        (
+            "Minimum number of in-sync replicas for a write with `acks=all` to be accepted. A "
+            "value above the replication factor is treated as the replication factor."
+        ),
         synonyms=("min.insync.replicas",),
     ),
     define("preallocate", _B, False, "No effect: segment files grow as they are written."),
     define("remote.copy.lag.bytes", _L, -1, _NO_COPY_LAG, validator=at_least(-1)),
     define("remote.copy.lag.ms", _L, 0, _NO_COPY_LAG, validator=at_least(-1)),
-    define("remote.log.copy.disable", _B, False, "Stops copying; remote data stays readable."),
+    define(
+        "remote.log.copy.disable",
+        _B,
+        False,
+        (
+            "Stops copying the topic's segments to remote storage. Segments that are already "
+            "there stay readable."
+        ),
+    ),
     define(
         "remote.log.delete.on.disable",
         _B,
         False,
-        "Allows tiering to be disabled, which deletes the topic's remote data.",
+        (
+            "Allows `remote.storage.enable` to be switched off for the topic. Switching it off "
+            "then deletes the topic's remote data."
+        ),
     ),
     positive_long(
         "remote.log.retention.bytes",
@@ -307,7 +337,10 @@ _TABLE: Final = (
         "retention.bytes",
         _L,
         -1,
-        "Maximum size of a partition, local and remote together; -1 is unlimited.",
+        (
+            "Maximum size of a partition, counting both local and remote segments. With -1, the "
+            "size is not limited."
+        ),
         validator=at_least(-1),
         synonyms=("log.retention.bytes",),
     ),
@@ -332,7 +365,7 @@ _TABLE: Final = (
         "segment.index.bytes",
         _I,
         10 << 20,
-        "Maximum size of an index; a full index rolls its segment.",
+        "Maximum size of a segment's index file. The segment is rolled when its index is full.",
         validator=at_least(4),
         synonyms=("log.index.size.max.bytes",),
     ),
@@ -365,7 +398,10 @@ DEFAULT_PROPERTIES: Final = frozenset(name for definition in _TABLE for name in 
 
 
 def parse_topic_defaults(properties: Mapping[str, str]) -> dict[str, Any]:
-    """The defaults that broker properties such as `log.retention.hours` set, by topic config name.
+    """Returns the topic defaults that broker properties such as `log.retention.hours` set, by config name.
+
+    The first synonym that is set wins. Positive values in minutes or hours are converted to
+    milliseconds.
 
     Raises:
         InvalidConfigurationError: A value is malformed or out of range.
@@ -391,14 +427,15 @@ def is_coordinated(configs: Mapping[str, str]) -> bool:
 
 
 def is_compacted_remotely(configs: Mapping[str, str]) -> bool:
-    """Whether managers compact the topic in the object store. A default never causes that."""
+    """Whether managers compact the topic in the store. Only the topic's own `cleanup.policy` counts."""
     return is_coordinated(configs) and "compact" in configs.get("cleanup.policy", "")
 
 
 def is_converting_compacted(configs: Mapping[str, str]) -> bool:
-    """Whether a compacted topic is being converted.
+    """Whether a compacted topic is being converted to a coordinated one.
 
-    It takes classic writes until the end, and its replicas keep their whole logs.
+    Until the conversion ends, such a topic accepts writes as a classic topic does, and its replicas
+    keep their whole logs.
     """
     return conversion_of(configs) is not None and "compact" in configs.get("cleanup.policy", "")
 
@@ -418,7 +455,12 @@ def may_have_placeholders(configs: Mapping[str, str]) -> bool:
 def implied_configs(
     configs: Mapping[str, str], before: Mapping[str, str] | None = None
 ) -> dict[str, str]:
-    """The configs to store in addition to `configs` for a topic that is or was diskless."""
+    """Returns the configs that the cluster adds to `configs` for a topic that is or was diskless.
+
+    Such a topic gets `remote.storage.enable=true`, unless `configs` sets that key. A topic that
+    stops being diskless also gets `DISKLESS_USED`, because its logs may still refer to WAL files.
+    `before` has the configs before the change.
+    """
     implied = {}
     had_placeholders = may_have_placeholders(before or {}) and not is_converting_compacted(
         before or {}
@@ -464,6 +506,8 @@ def check_topic_configs(
     if conversion_of(configs):
         _check_policy_kept(configs, before or {})
     if is_compacted_remotely(configs) or is_converting_compacted(configs):
+        # These topics may be compacted although they are tiered, so the checks below must not see
+        # the policy.
         values["cleanup.policy"] = ()
     if may_have_placeholders(configs):
         _check_diskless(values)
@@ -482,6 +526,7 @@ def check_topic_configs(
 
 
 def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) -> None:
+    """Refuses to convert a coordinated topic back, or to have one without `diskless.enable=true`."""
     if is_coordinated(before or {}) and not is_coordinated(configs):
         remedy = "to use the other mode, copy the records to a new topic"
         if DISKLESS_MODE not in configs:
@@ -500,7 +545,10 @@ def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) ->
 def _check_compaction_lags(
     values: Mapping[str, Any], configs: Mapping[str, str], before: Mapping[str, str] | None
 ) -> None:
-    """Refuses lags that contradict each other, unless they are unchanged. Stored by 0.4.0: such lags."""
+    """Refuses a minimum compaction lag above the maximum, unless the change leaves both as they were.
+
+    Stored by 0.4.0: such lags.
+    """
     if before is not None and all(configs.get(key) == before.get(key) for key in _COMPACTION_LAGS):
         return
     min_key, max_key = _COMPACTION_LAGS
@@ -509,8 +557,9 @@ def _check_compaction_lags(
 
 
 def _check_policy_kept(configs: Mapping[str, str], before: Mapping[str, str]) -> None:
-    """Refuses to start or stop compaction of a tiered topic in a conversion, because a compacted
-    log is uploaded whole by its own rules.
+    """Refuses to start or stop the compaction of a tiered topic while it is being converted.
+
+    A conversion uploads a compacted log as a whole, under different rules than any other log.
     """
     is_switched = is_converting_compacted(configs) != is_converting_compacted(before)
     if is_switched and is_true(before, REMOTE_STORAGE_ENABLE):
@@ -527,6 +576,7 @@ def _check_policy_kept(configs: Mapping[str, str], before: Mapping[str, str]) ->
 
 
 def _check_diskless(values: Mapping[str, Any]) -> None:
+    """Refuses compaction, and any value that contradicts `_DISKLESS_NEEDS`, for a topic that is or was diskless."""
     subject = "a topic that is or was diskless"
     if "compact" in (policy := values.get("cleanup.policy", ())):
         remedy = (
@@ -540,6 +590,7 @@ def _check_diskless(values: Mapping[str, Any]) -> None:
 
 
 def _check_tiered(values: Mapping[str, Any], *, was_tiered: bool) -> None:
+    """Refuses compaction for a tiered topic. `was_tiered` only selects the remedy in the message."""
     if "compact" in (policy := values.get("cleanup.policy", ())):
         remedy = (
             "set cleanup.policy=delete or leave remote.storage.enable off; with delete, retention "
@@ -558,6 +609,7 @@ def _check_tiered(values: Mapping[str, Any], *, was_tiered: bool) -> None:
 
 
 def _check_local_retention(values: Mapping[str, Any], configs: Mapping[str, str]) -> None:
+    """Refuses a local retention that exceeds the total retention, or that differs from it while copying is off."""
     if is_coordinated(configs):
         return  # It has no local segments.
     for key in ("retention.ms", "retention.bytes"):

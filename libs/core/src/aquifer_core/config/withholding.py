@@ -1,4 +1,7 @@
-"""What brokers do with the topics that ACLs protect at their source."""
+"""Describes how brokers treat copied topics that ACLs protect in their source cluster.
+
+A broker without an authorizer *withholds* such a topic: it serves the topic's records to nobody.
+"""
 
 from collections.abc import Collection, Iterable, Mapping
 from enum import StrEnum
@@ -61,7 +64,11 @@ def withheld_text(broker_ids: Collection[int], topics: Collection[str], why: str
 
 
 def withheld_findings(brokers: Iterable[_Broker], topics: Iterable[_Topic]) -> list[Finding]:
-    """Returns the findings for records that brokers withhold."""
+    """Returns findings for the topics that live brokers withhold, or nothing if no broker withholds any.
+
+    One finding names the topics that are known to be protected at their source. Another names the
+    topics whose source has not said.
+    """
     if not (broker_ids := withholding_brokers(brokers)):
         return []
     names: dict[bool | None, list[str]] = {}

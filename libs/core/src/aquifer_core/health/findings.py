@@ -1,4 +1,4 @@
-"""The one form in which `aquifer status`, the console and the metrics learn what is wrong."""
+"""Findings: the common form in which problems reach `aquifer status`, the console and the metrics."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -32,193 +32,270 @@ class FindingCode(StrEnum):
         return member
 
     # fmt: off
-    SERVICE_DOWN = "service_down", "error", "A replica of a service, the object store or the database does not serve."
+    SERVICE_DOWN = "service_down", "error", (
+        "The object store, the database, or a replica of one of Aquifer's services is not serving "
+        "requests."
+    )
     PEER_UNREACHABLE = "peer_unreachable", "warning", (
-"Callers cannot reach a replica. An error if it owns a shard, or one of them reaches no "
-"other."
-)
+        "Some processes cannot reach a replica of a service. This is an error if the replica is a "
+        "coordinator that owns a shard, or if a process can reach no other replica of that "
+        "service either."
+    )
     BOTTLENECK = "bottleneck", "warning", (
-"A broker, the coordinator, a service, the object store or PostgreSQL has limited the "
-"cluster for 15 s."
-)
-    STORE_REFUSED = "store_refused", "error", "A storage service refuses its store or this database."
+        "For the past 15 s, a broker, the coordinator, another service, the object store or "
+        "PostgreSQL has been the cluster's bottleneck."
+    )
+    STORE_REFUSED = "store_refused", "error", (
+        "A storage service refuses to work with its configured bucket or with this cluster's "
+        "database, for example because the two do not belong together."
+    )
     BROKER_DOWN = "broker_down", "error", (
-"A broker has no lease, does not respond, or has stopped reporting. A vanished stateless "
-"one is a warning."
-)
+        "A broker's lease has expired, or the broker does not respond or has stopped reporting. "
+        "This is only a warning for a stateless broker that has disappeared."
+    )
     BROKER_WITHDRAWN = "broker_withdrawn", "warning", (
-"A broker cannot use a service, another broker or any log directory, and others do its "
-"work."
-)
+        "A broker has handed its work to other brokers, because it cannot reach a service or "
+        "another broker, or has no usable log directory."
+    )
     BROKER_DIFFERS = "broker_differs", "warning", (
-"A broker lacks a listener, address, certificate or login that the others have. An error "
-"if it is held back, and yet must lead."
-)
-    NO_BROKER = "no_broker", "warning", "The cluster has had broker nodes, and none is registered."
-    CHECK_FAILED = "check_failed", "error", "Something could not be checked."
-    CHECK_SKIPPED = "check_skipped", "warning", "A check needs `--bootstrap`, or a process does not offer it."
+        "A broker lacks a listener, address, certificate or login that the other brokers have. "
+        "This is an error if the broker is kept from taking work for that reason, but still leads "
+        "partitions that no other broker can take."
+    )
+    NO_BROKER = "no_broker", "warning", (
+        "No broker node is registered, although the cluster has had broker nodes before."
+    )
+    CHECK_FAILED = "check_failed", "error", "One of the health checks could not be completed."
+    CHECK_SKIPPED = "check_skipped", "warning", (
+        "A health check was skipped, because it needs the option `--bootstrap` or because a "
+        "process does not support it."
+    )
     LEVEL_HELD_BACK = "level_held_back", "warning", (
-"Processes of the previous release keep the cluster level from rising."
-)
-    PROCESS_OUTDATED = "process_outdated", "error", "A process is too old for the cluster level."
+        "The [cluster level](../install/upgrading.md#the-cluster-level), which enables a new "
+        "release's features, cannot rise because some processes still run the previous release."
+    )
+    PROCESS_OUTDATED = "process_outdated", "error", (
+        "A process runs a release that is too old for the current [cluster "
+        "level](../install/upgrading.md#the-cluster-level)."
+    )
     CLUSTER_MISMATCH = "cluster_mismatch", "error", (
-"A service refuses a caller of another cluster or database, or two Apache Kafka clusters "
-"have one topic id."
-)
+        "A service refuses a caller that belongs to another cluster or uses another database. The "
+        "code is also used when two Apache Kafka clusters have a topic with the same id."
+    )
     PROVIDER_UNREACHABLE = "provider_unreachable", "warning", (
-"A broker cannot read the identity provider's signing keys, and uses those that it has. "
-"An error if it has none."
-)
-    CLOCK_WRONG = "clock_wrong", "error", "A clock is off by more than 5 s."
-    DATABASE_OUTDATED = "database_outdated", "error", "The database has lost commits, or is empty beside a used bucket."
+        "A broker cannot read the identity provider's signing keys, and keeps using the keys that "
+        "it read earlier. This is an error if the broker has no keys at all."
+    )
+    CLOCK_WRONG = "clock_wrong", "error", "The clock of a process or of PostgreSQL is off by more than 5 s."
+    DATABASE_OUTDATED = "database_outdated", "error", (
+        "The database has lost commits, or it is empty although the bucket already holds data."
+    )
     DATABASE_LOGIN_REFUSED = "database_login_refused", "error", (
-"PostgreSQL refuses the login of a metadata service, or the service cannot obtain its "
-"password."
-)
+        "PostgreSQL refuses the login of a metadata service, or that service cannot obtain the "
+        "database password."
+    )
     DATABASE_BLOCKED = "database_blocked", "error", (
-"PostgreSQL commits nothing, because a standby that it waits for is not connected."
-)
-    DATABASE_NOT_DURABLE = "database_not_durable", "warning", "A setting of PostgreSQL lets it lose commits."
-    RECOVERY_INCOMPLETE = "recovery_incomplete", "error", "A rebuild was interrupted, or awaits brokers."
+        "PostgreSQL cannot commit anything, because a synchronous standby that it must wait for "
+        "is not connected."
+    )
+    DATABASE_NOT_DURABLE = "database_not_durable", "warning", (
+        "PostgreSQL is configured in a way that can lose commits."
+    )
+    RECOVERY_INCOMPLETE = "recovery_incomplete", "error", (
+        "A rebuild of the database was interrupted, or is waiting for brokers to start."
+    )
     ACCESS_SUSPENDED = "access_suspended", "warning", (
-"After a recovery, brokers with an authorizer serve only super users until "
-"`aquifer access confirm --apply`."
-)
+        "After a recovery, brokers that have an authorizer serve only super users until you run "
+        "`aquifer access confirm --apply`."
+    )
     EXPIRATION_PAUSED = "expiration_paused", "warning", (
-"Recovered and restored topics delete nothing until `aquifer metadata confirm --apply`."
-)
-    OFFSETS_MISSING = "offsets_missing", "error", "Offsets are in no segment, journal or replica."
+        "Retention is paused for topics that were recovered or restored, until you run `aquifer "
+        "metadata confirm --apply`."
+    )
+    OFFSETS_MISSING = "offsets_missing", "error", (
+        "Some offsets of a partition cannot be found in any segment, in the journal or on any "
+        "in-sync replica."
+    )
     OFFSETS_UNREADABLE = "offsets_unreadable", "error", (
-"A leader or read replica found an object missing or corrupt in the last minute."
-)
+        "In the past minute, a partition leader or a read replica found that an object in the "
+        "store is missing or corrupt."
+    )
     LOG_START_ROSE = "log_start_rose", "error", (
-"A log's start rose without retention or DeleteRecords. A warning if a rebuild has lost "
-"the reason."
-)
+        "A partition's log start offset has advanced, although neither retention nor "
+        "DeleteRecords moved it. This is only a warning if the cause is unknown because the "
+        "database was rebuilt."
+    )
     LOG_END_FELL = "log_end_fell", "error", (
-"A log has lost committed records at its end. A warning if the topic allows unclean "
-"elections."
-)
+        "A log has lost committed records at its end. This is only a warning if the topic allows "
+        "unclean leader elections."
+    )
     LOG_MISSING = "log_missing", "error", (
-"Partitions are offline because a broker runs without the disk or directory that has "
-"their last in-sync copy."
-)
-    PARTITION_NOT_LOADED = "partition_not_loaded", "error", "A leader or home cannot load its partition."
-    PARTITION_OFFLINE = "partition_offline", "error", "Partitions have no leader, or one that is recovering."
-    PARTITION_UNDER_REPLICATED = "partition_under_replicated", "warning", "Replicas are out of sync."
-    TRANSACTION_HANGING = "transaction_hanging", "error", "The outcome of a transaction is lost."
+        "Partitions are offline because a broker is running without the disk or directory that "
+        "holds their last in-sync replica."
+    )
+    PARTITION_NOT_LOADED = "partition_not_loaded", "error", (
+        "A broker cannot load a partition of which it is the leader or the home."
+    )
+    PARTITION_OFFLINE = "partition_offline", "error", (
+        "Some partitions have no leader, or their leader is still recovering."
+    )
+    PARTITION_UNDER_REPLICATED = "partition_under_replicated", "warning", (
+        "Some partitions have replicas that are not in sync."
+    )
+    TRANSACTION_HANGING = "transaction_hanging", "error", (
+        "A transaction stays open in a partition, because the record of whether it was committed "
+        "or aborted is lost."
+    )
     MANIFEST_OVERDUE = "manifest_overdue", "error", (
-"For 30 s, no storage service has written the cluster manifest that requests wait for."
-)
+        "Requests have been waiting for over 30 s for a storage service to write a new cluster "
+        "manifest to the bucket."
+    )
     MANIFEST_TOO_LARGE = "manifest_too_large", "error", (
-"The cluster manifest exceeds its limit and is not written. A warning from 80 % of the "
-"limit."
-)
+        "The cluster manifest exceeds its size limit, so it is no longer written. The finding "
+        "first appears as a warning, when the manifest reaches 80 % of the limit."
+    )
     DEFAULTS_DISPUTED = "defaults_disputed", "error", (
-"Brokers disagree on a default that deletes records. A warning if no topic relies on it."
-)
+        "Brokers have different defaults for a topic setting that deletes records, such as "
+        "`retention.ms`. This is only a warning if no topic uses that default."
+    )
     DEFAULTS_CHANGING = "defaults_changing", "warning", (
-"Every broker states a new default, which takes effect within 30 s."
-)
-    COORDINATOR_DOWN = "coordinator_down", "error", "No batch coordinator serves a shard."
-    COORDINATOR_IMPAIRED = "coordinator_impaired", "warning", "A coordinator is down or cannot write the mirror."
-    COORDINATOR_BUSY = "coordinator_busy", "warning", "A coordinator's shards use over 70 % of its core."
-    SHARD_NOT_SERVED = "shard_not_served", "error", "The coordinator with the lease cannot serve all partitions."
+        "All brokers have been given a new default for a topic setting that deletes records. The "
+        "new default takes effect within 30 s."
+    )
+    COORDINATOR_DOWN = "coordinator_down", "error", "A shard has no working batch coordinator."
+    COORDINATOR_IMPAIRED = "coordinator_impaired", "warning", (
+        "A standby coordinator is down, or a coordinator has stopped reporting or cannot write "
+        "the journal's mirror to the bucket."
+    )
+    COORDINATOR_BUSY = "coordinator_busy", "warning", "A coordinator uses over 70 % of one CPU core for its shards."
+    SHARD_NOT_SERVED = "shard_not_served", "error", (
+        "The coordinator that owns a shard cannot serve all of the shard's partitions."
+    )
     JOURNAL_DAMAGED = "journal_damaged", "error", "The database lacks a part of the journal."
-    CHECKPOINT_BEHIND = "checkpoint_behind", "warning", "A coordinator stores no checkpoints, so WAL files accumulate."
-    TIERING_FAILING = "tiering_failing", "warning", "Copies or deletions fail."
-    TIERING_PAUSED = "tiering_paused", "warning", "Local logs grow until `aquifer partitions resume TOPIC`."
+    CHECKPOINT_BEHIND = "checkpoint_behind", "warning", (
+        "A coordinator has stopped storing checkpoints for a shard, so WAL files accumulate."
+    )
+    TIERING_FAILING = "tiering_failing", "warning", (
+        "Copying segments to the store, or deleting them from it, is failing."
+    )
+    TIERING_PAUSED = "tiering_paused", "warning", (
+        "Tiering is paused for some partitions, so their local logs grow until you run `aquifer "
+        "partitions resume TOPIC`. On Apache Kafka, set `remote.log.copy.disable=false` instead."
+    )
     TIERING_OVERDUE = "tiering_overdue", "warning", "Records have waited over an hour to be tiered."
     RETENTION_STUCK = "retention_stuck", "warning", (
-"A record of a tiered topic is dated over an hour in the future, and retention by time "
-"stops at it."
-)
+        "A record of a tiered topic has a timestamp more than an hour in the future, so retention "
+        "by time cannot delete that record or any later one."
+    )
     REWRITE_STUCK = "rewrite_stuck", "warning", (
-"Merging or compaction fails, or has been blocked for an hour, so erased values stay in "
-"the bucket."
-)
-    WAL_FILES_KEPT = "wal_files_kept", "warning", "WAL files are kept longer than usual."
+        "Merging or compaction of remote segments is failing, or has been blocked for an hour. "
+        "Values that compaction should have erased therefore stay in the bucket."
+    )
+    WAL_FILES_KEPT = "wal_files_kept", "warning", (
+        "Some partitions have kept their WAL files from being deleted for longer than usual."
+    )
     WAL_FILES_LATE = "wal_files_late", "warning", (
-"WAL files from before a rebuild have arrived after it. They are kept, because their "
-"records may be in no log."
-)
+        "WAL files that were written before a rebuild of the database reached the bucket only "
+        "after that rebuild. The files are kept, because their records may not be in any log."
+    )
     WAL_FILES_UNDELETABLE = "wal_files_undeletable", "warning", (
-"The store refuses to delete some WAL files or mirror objects."
-)
+        "The store refuses to delete some WAL files, or some objects of the journal's mirror."
+    )
     MOVE_BLOCKED = "move_blocked", "warning", "A reassignment cannot finish."
     CONVERSION_STUCK = "conversion_stuck", "warning", (
-"The conversion of a topic to a coordinated one makes no progress."
-)
+        "The conversion of a topic to a coordinated topic is making no progress."
+    )
     PRODUCER_BEHIND = "producer_behind", "warning", (
-"A producer of a diskless topic waits for uploads, and the cluster has no bottleneck."
-)
+        "A producer of a diskless topic is falling behind because it waits for WAL uploads, "
+        "although no part of the cluster is overloaded."
+    )
     READS_CROSS_ZONES = "reads_cross_zones", "warning", (
-"A coordinated topic's replication factor keeps a consumer with `client.rack` from "
-"reading in its zone."
-)
+        "A consumer with `client.rack` reads a coordinated topic from another zone, because the "
+        "topic's replication factor is too low for every zone to have a listed replica."
+    )
     TOPIC_OBSOLETE = "topic_obsolete", "warning", "An ordinary topic has the name of one of Kafka's internal topics."
     PLUGIN_SILENT = "plugin_silent", "error", (
-"A running broker of Apache Kafka does not report to this metadata service. A warning if "
-"it never has."
-)
+        "A running Apache Kafka broker sends no reports to this metadata service through "
+        "Aquifer's plugin. This is only a warning if the broker has never sent one."
+    )
     BROKER_CANNOT_TIER = "broker_cannot_tier", "error", (
-"A broker of Apache Kafka has tiering off, or other managers than the rest. A warning if "
-"it has no tiered replica."
-)
+        "An Apache Kafka broker has tiering turned off, or uses a different RemoteStorageManager "
+        "or RemoteLogMetadataManager than the other brokers. This is only a warning if the broker "
+        "hosts no replica of a tiered topic."
+    )
     WATCH_FAILING = "watch_failing", "error", (
-"A broker of Apache Kafka cannot follow its segment metadata, so its copies stall."
-)
+        "An Apache Kafka broker cannot receive updates of its segment metadata from the metadata "
+        "service, so its segment copies stall."
+    )
     KAFKA_SETTING = "kafka_setting", "error", (
-"`aquifer kafka check` found a setting that stops tiering. A warning if it only harms."
-)
+        "`aquifer kafka check` found a setting of Apache Kafka that prevents tiering. This is "
+        "only a warning if the setting impairs tiering without stopping it."
+    )
     KAFKA_LIMIT = "kafka_limit", "warning", (
-"A queue, quota or cache of Apache Kafka has held up remote reads or copies in the last "
-"five minutes."
-)
+        "In the past five minutes, a queue, quota or cache in Apache Kafka has delayed remote "
+        "reads or segment copies."
+    )
     KAFKA_FAULT = "kafka_fault", "error", (
-"A broker's release of Apache Kafka has a known fault that applies to a topic. A warning "
-"unless ordinary operation loses records, or the plugin's shield does not work in that "
-"release."
-)
+        "A broker runs a release of Apache Kafka with a [known fault](kafka-faults.md) that "
+        "affects one of its topics. This is an error if the fault loses records in ordinary "
+        "operation, or if the plugin's protection against the fault does not work in that "
+        "release. Otherwise it is a warning."
+    )
     SEGMENTS_LEFT = "segments_left", "warning", (
-"Apache Kafka has deleted a topic or disabled its tiering, and its segments remain."
-)
+        "Apache Kafka has deleted a topic or disabled its tiering, but the topic's segments are "
+        "still in the bucket."
+    )
     SEGMENTS_DELETED_EARLY = "segments_deleted_early", "warning", (
-"Apache Kafka has deleted segments well within their retention time in the last day."
-)
+        "In the past 24 hours, Apache Kafka deleted segments long before their retention time had "
+        "passed."
+    )
     SOURCE_UNAVAILABLE = "source_unavailable", "error", (
-"A read replica cannot follow or read its source, or its brokers have stopped reporting."
-)
-    REPLICA_EMPTY = "replica_empty", "warning", "No tiered topic of a read replica's source matches its pattern."
+        "A read replica cannot get updates or records from its source cluster, or the replica's "
+        "own brokers have stopped reporting."
+    )
+    REPLICA_EMPTY = "replica_empty", "warning", (
+        "A read replica's topic pattern matches no tiered topic of its source cluster."
+    )
     LINK_DOWN = "link_down", "error", (
-"No manager runs a link, or it cannot follow its source. A warning once all its topics "
-"are promoted."
-)
+        "A link is not being run by any manager, or cannot get updates from its source cluster. "
+        "This is only a warning once all of the link's topics have been promoted."
+    )
     LINK_BLOCKED = "link_blocked", "error", (
-"A link cannot copy a topic, group offsets or ACLs, for example because its user lacks a "
-"right, or because one side has lost records that the other has."
-)
-    LINK_EMPTY = "link_empty", "warning", "No topic or no group that a link's user may describe matches its pattern."
+        "A link cannot copy a topic, group offsets or ACLs. For example, the link's user may lack "
+        "a permission at the source, or one of the two clusters may have lost records that the "
+        "other still has."
+    )
+    LINK_EMPTY = "link_empty", "warning", (
+        "A link's topic pattern or group pattern matches nothing that the link's user is allowed "
+        "to describe at the source."
+    )
     LINK_BEHIND = "link_behind", "warning", "A linked topic is over five minutes behind its source."
     LINK_TOO_LATE = "link_too_late", "warning", (
-"Records have expired at a link's source in the last day before they were copied."
-)
+        "In the past 24 hours, records expired at the source before the link could copy them."
+    )
     LINK_RESTARTED = "link_restarted", "warning", (
-"A link had missed a tombstone, and has begun its copy of a compacted topic again. Raise "
-"the link's rate, or the topic's `delete.retention.ms` at the source."
-)
-    SOURCE_FENCED = "source_fenced", "error", "An interrupted promotion may have left writes denied at the source."
+        "A link missed a tombstone of a compacted topic, so it is copying the topic again from "
+        "the start. To prevent this, raise the link's `--rate`, or raise the topic's "
+        "`delete.retention.ms` at the source."
+    )
+    SOURCE_FENCED = "source_fenced", "error", (
+        "A link's promotion was interrupted, and may have left ACLs at the source cluster that "
+        "deny writes to the topics."
+    )
     RECORDS_WITHHELD = "records_withheld", "error", (
-"A broker without an authorizer serves no record of a topic that ACLs protect at the "
-"source of its link or read replica."
-)
-    SOURCE_WRITTEN = "source_written", "error", "The source has records that a promoted topic lacks."
+        "A broker refuses all reads of a topic that comes from a link's or read replica's source, "
+        "because ACLs protect the topic there and this broker has no authorizer."
+    )
+    SOURCE_WRITTEN = "source_written", "error", (
+        "A link's source cluster has records of a topic that were not copied before the topic was "
+        "promoted."
+    )
     # fmt: on
 
     def found(
         self, subject: str, cause: str, remedy: str, partitions: Iterable[tuple[str, int]] = ()
     ) -> Finding:
-        """A finding of this kind."""
+        """Returns a finding with this code and its usual severity. Only the first five partitions are kept."""
         return Finding(
             code=self.value,
             severity=self.severity,

@@ -73,51 +73,89 @@ FETCH_OFFSET: Final = Attribute("aquifer.fetch_offset", doc="Requested offset.")
 LEADER_EPOCH: Final = Attribute("aquifer.leader_epoch", doc="Leader epoch.")
 BROKER_ID: Final = Attribute("aquifer.broker_id", doc="Broker id.")
 BYTES: Final = Attribute("aquifer.bytes", doc="Bytes moved by the operation.")
-INDEX_TYPE: Final = Attribute("aquifer.index_type", doc="Index type, Kafka's name.")
-ERROR_REASON: Final = Attribute("aquifer.error_reason", doc="`ErrorReason` of a failure.")
-REQUEST_ID: Final = Attribute("aquifer.request_id", doc="Request id, as in logs.")
-ENDPOINT: Final = Attribute("aquifer.endpoint", doc="Address called, host:port.")
-ATTEMPT: Final = Attribute("aquifer.attempt", doc="Attempt of a call, from 1.")
-LOOP: Final = Attribute("aquifer.loop", doc="Name of a supervised loop.")
-PROBE: Final = Attribute("aquifer.probe", doc="Name of a readiness probe.")
-OBJECT_STORE: Final = Attribute("aquifer.object_store", doc="`s3`, `gcs`, `azure` or `filesystem`.")
-OBJECT_KEY: Final = Attribute("aquifer.object_key", doc="Key of the object, or prefix of keys.")
-OPERATION: Final = Attribute("aquifer.operation", doc="Operation, for example `get_object`.")
-OUTCOME: Final = Attribute(
-    "aquifer.outcome", doc="Outcome: `ok`, `not_found`, `unavailable`, `refused` or `failed`."
+INDEX_TYPE: Final = Attribute(
+    "aquifer.index_type", doc="Type of a segment index, under the name that Kafka gives it."
 )
-DIRECTION: Final = Attribute("aquifer.direction", doc="`sent` or `received`.")
+ERROR_REASON: Final = Attribute(
+    "aquifer.error_reason", doc="The [reason](errors.md) for which the operation failed."
+)
+REQUEST_ID: Final = Attribute(
+    "aquifer.request_id", doc="Id of the request, which also appears in log lines."
+)
+ENDPOINT: Final = Attribute("aquifer.endpoint", doc="The `host:port` that was called.")
+ATTEMPT: Final = Attribute(
+    "aquifer.attempt", doc="Number of the attempt, where the first attempt is 1."
+)
+LOOP: Final = Attribute(
+    "aquifer.loop", doc="Name of a background loop, which is a job that a process runs repeatedly."
+)
+PROBE: Final = Attribute("aquifer.probe", doc="Name of a readiness probe.")
+OBJECT_STORE: Final = Attribute(
+    "aquifer.object_store", doc="Kind of object store: `s3`, `gcs`, `azure` or `filesystem`."
+)
+OBJECT_KEY: Final = Attribute(
+    "aquifer.object_key",
+    doc="Key of the object, or the key prefix if the request concerns several objects.",
+)
+OPERATION: Final = Attribute(
+    "aquifer.operation", doc="The object store operation, for example `get_object`."
+)
+OUTCOME: Final = Attribute(
+    "aquifer.outcome",
+    doc=(
+        "Outcome of the operation: `ok`, `not_found`, `unavailable`, `refused`, `failed` or "
+        "`cancelled`."
+    ),
+)
+DIRECTION: Final = Attribute(
+    "aquifer.direction", doc="Whether the bytes were `sent` or `received`."
+)
 TASK: Final = Attribute(
     "aquifer.task",
-    doc="Kind of a task: `copy`, `expiration`, `follower`, `partition_deletion`, `rewrite`.",
+    doc=(
+        "Type of a tiering task: `copy`, `expiration`, `follower`, `partition_deletion` or "
+        "`rewrite`."
+    ),
 )
-WAL_FILE: Final = Attribute("aquifer.wal_file", doc="Name of a WAL file, as in `aquifer wal`.")
+WAL_FILE: Final = Attribute(
+    "aquifer.wal_file", doc="Name of a WAL file, as `aquifer wal` shows it."
+)
 ACKS: Final = Attribute("aquifer.kafka.acks", doc="The producer's `acks`; -1 is `all`.")
 BATCHES: Final = Attribute("aquifer.batches", doc="Number of record batches.")
 ROUTINE: Final = Attribute(
     "aquifer.routine",
-    doc="The span is exported only because it failed: periodic work, or work for unsampled requests.",
+    doc=(
+        "Marks a span that is exported only if it fails. Such spans cover periodic work, or "
+        "work for requests that were not sampled."
+    ),
 )
 KAFKA_API: Final = Attribute("aquifer.kafka.api", doc="Kafka API, for example `FETCH`.")
 
 RPC_SYSTEM_NAME: Final = Attribute("rpc.system.name", doc="Always `grpc`.")
 RPC_METHOD: Final = Attribute(
     "rpc.method",
-    doc="Name of the RPC on spans, and `/{service}/{method}` on metrics."
-    " The full name that OpenTelemetry now puts here is the span's name.",
+    doc=(
+        "On spans, the name of the RPC's method alone. On metrics, `/{service}/{method}`. "
+        "OpenTelemetry's current conventions expect the fully qualified method in this "
+        "attribute, but Aquifer puts that in the span's name."
+    ),
 )
 RPC_STATUS: Final = Attribute("rpc.response.status_code", doc="Status code, such as `OK`.")
 RPC_SYSTEM: Final = Attribute(
-    "rpc.system", doc="Always `grpc`. OpenTelemetry has replaced it with `rpc.system.name`."
+    "rpc.system",
+    doc="Always `grpc`. OpenTelemetry has replaced this attribute with `rpc.system.name`.",
 )
 RPC_SERVICE: Final = Attribute(
-    "rpc.service", doc="Full name of the service. OpenTelemetry has deprecated it."
+    "rpc.service", doc="Full name of the gRPC service. OpenTelemetry has deprecated this attribute."
 )
 RPC_CODE: Final = Attribute(
     "rpc.grpc.status_code",
-    doc="Status code, as a number. OpenTelemetry has replaced it with `rpc.response.status_code`.",
+    doc=(
+        "The gRPC status code, as a number. OpenTelemetry has replaced this attribute with "
+        "`rpc.response.status_code`."
+    ),
 )
-RPC_CODE_NAME: Final = Attribute("aquifer.rpc.code", doc="Status code, by name.")
+RPC_CODE_NAME: Final = Attribute("aquifer.rpc.code", doc="Name of the gRPC status code.")
 PEER_ADDRESS: Final = Attribute("network.peer.address", doc="Address of the peer.")
 
 _RPC = (
@@ -133,12 +171,15 @@ _RPC = (
 
 SERVER_SPAN: Final = Span(
     "{service}/{method}",
-    doc="A server RPC, until its stream ends.",
+    doc="A server handles one RPC. For a streaming RPC, the span lasts until the stream ends.",
     attributes=(*_RPC, PEER_ADDRESS),
 )
 CLIENT_SPAN: Final = Span(
     "{service}/{method}",
-    doc="A client RPC including retries, until its stream ends.",
+    doc=(
+        "A client makes one RPC, including its retries. For a streaming RPC, the span lasts "
+        "until the stream ends."
+    ),
     attributes=(*_RPC, ENDPOINT),
 )
 
@@ -163,36 +204,45 @@ CLIENT_DURATION: Final = histogram(
 CLIENT_RETRIES: Final = counter(
     "aquifer.rpc.client.retries",
     unit="{retry}",
-    doc="Retried attempts.",
+    doc="Retries of failed RPCs by a client.",
     attributes=(RPC_METHOD, ERROR_REASON),
 )
 LOOP_SECONDS_SINCE_SUCCESS: Final = gauge(
     "aquifer.loop.seconds_since_success",
     unit="s",
-    doc="Time since a supervised loop last succeeded, or since it started.",
+    doc=(
+        "Time since a background loop last ran successfully. If it has never succeeded, this "
+        "is the time since it started."
+    ),
     attributes=(LOOP,),
 )
 LOOP_FAILURES: Final = counter(
     "aquifer.loop.failures",
     unit="{failure}",
-    doc="Runs of a supervised loop that failed.",
+    doc="Failed runs of a background loop.",
     attributes=(LOOP,),
 )
 TLS_READS: Final = counter(
     "aquifer.tls.reads",
     unit="{read}",
-    doc="Reloads of changed TLS files: `ok`, or `refused` if they were invalid.",
+    doc=(
+        "Reloads of TLS files that have changed. The outcome is `ok`, or `refused` if the new "
+        "files were invalid."
+    ),
     attributes=(OUTCOME,),
 )
 PROCESS_UP: Final = gauge(
     "aquifer.process.up",
     unit="1",
-    doc="Always 1: the sign of life of every process, and of the Kafka plugin.",
+    doc="Always 1. Every process and the Kafka plugin report it to show that they are running.",
 )
 PROBE_UP: Final = gauge(
     "aquifer.probe.up",
     unit="1",
-    doc="1 while a readiness probe succeeds, or the object store answers writes; else 0.",
+    doc=(
+        "1 while the named readiness probe succeeds, and 0 while it fails. One of the probes "
+        "shows whether the object store responds to writes."
+    ),
     attributes=(PROBE,),
 )
 OBJECT_STORE_SPAN: Final = Span(
@@ -224,46 +274,54 @@ OBJECT_STORE_BYTES: Final = counter(
 OBJECT_STORE_LIMIT: Final = gauge(
     "aquifer.object_store.limit",
     unit="{request}",
-    doc="Concurrency limit for object store requests; drops when the store throttles, and"
-    " below 1 when all requests fail.",
+    doc=(
+        "Current limit on concurrent requests to the object store. The limit drops when the "
+        "store throttles requests, and falls below 1 when all requests fail."
+    ),
     attributes=(OBJECT_STORE, OPERATION),
 )
 OBJECT_STORE_LEFTOVERS: Final = counter(
     "aquifer.object_store.leftovers",
     unit="{object}",
-    doc="Leftover objects of failed copies that were deleted.",
+    doc="Objects that were deleted because failed copies had left them behind.",
     attributes=(OBJECT_STORE,),
 )
 _PARTITION = (TOPIC, TOPIC_ID, PARTITION)
 _RECORDS = (*_PARTITION, START_OFFSET, END_OFFSET, BYTES)
 COPY_CHECK_SPAN: Final = Span(
     "copy check",
-    doc="A manager looks for segments to copy; routine.",
+    doc="A manager looks for segments to copy. The span is exported only if it fails.",
     attributes=(*_PARTITION, LEADER_EPOCH, ROUTINE, ERROR_REASON),
 )
 COPY_SPAN: Final = Span(
     "copy",
-    doc="A manager copies the segments that it found.",
+    doc="A manager copies the segments of a partition that are ready to be tiered.",
     attributes=(*_PARTITION, LEADER_EPOCH, ERROR_REASON),
 )
 COPY_SEGMENT_SPAN: Final = Span(
     "copy segment",
-    doc="The copy of one segment, from its entry in metadata to its last state.",
+    doc=(
+        "A manager copies one segment. The span lasts from the copy's registration in "
+        "metadata until its final state is recorded."
+    ),
     attributes=(*_RECORDS, SEGMENT_ID, ERROR_REASON),
 )
 EXPIRE_CHECK_SPAN: Final = Span(
     "expire check",
-    doc="A manager looks for segments that retention deletes; routine.",
+    doc=(
+        "A manager looks for segments whose retention has ended. The span is exported only if "
+        "it fails."
+    ),
     attributes=(*_PARTITION, LEADER_EPOCH, ROUTINE, ERROR_REASON),
 )
 EXPIRE_SPAN: Final = Span(
     "expire",
-    doc="A manager raises the log start offset and deletes the segments that it found.",
+    doc="A manager raises a partition's log start offset and deletes the expired segments.",
     attributes=(*_PARTITION, LEADER_EPOCH, ERROR_REASON),
 )
 DELETE_SEGMENT_SPAN: Final = Span(
     "delete segment",
-    doc="Retention deletes a segment.",
+    doc="A manager deletes one segment whose retention has ended.",
     attributes=(*_RECORDS, SEGMENT_ID, ERROR_REASON),
 )
 DELETE_PARTITION_SPAN: Final = Span(
@@ -273,12 +331,12 @@ DELETE_PARTITION_SPAN: Final = Span(
 )
 REWRITE_CHECK_SPAN: Final = Span(
     "rewrite check",
-    doc="A manager looks for segments to merge or compact; routine.",
+    doc="A manager looks for segments to merge or compact. The span is exported only if it fails.",
     attributes=(*_PARTITION, LEADER_EPOCH, ROUTINE, ERROR_REASON),
 )
 MERGE_SEGMENTS_SPAN: Final = Span(
     "merge segments",
-    doc="A manager replaces small segments with one.",
+    doc="A manager merges several small segments into one.",
     attributes=(*_RECORDS, ERROR_REASON),
 )
 COPY_LINKED_SEGMENT_SPAN: Final = Span(
@@ -293,17 +351,29 @@ COMPACT_SPAN: Final = Span(
 )
 SCRUB_SPAN: Final = Span(
     "scrub",
-    doc="A comparison of metadata, listing and content of a partition.",
+    doc=(
+        "A manager compares a partition's segment metadata with the objects in the store and "
+        "their content."
+    ),
     attributes=(TOPIC, TOPIC_ID, PARTITION, ERROR_REASON),
 )
 COPY_BYTES: Final = counter(
-    "aquifer.remote.copy.bytes", unit="By", doc="Bytes of `.log` files copied.", attributes=(TOPIC,)
+    "aquifer.remote.copy.bytes",
+    unit="By",
+    doc="Bytes of segment `.log` files that were copied to remote storage.",
+    attributes=(TOPIC,),
 )
 COPY_REQUESTS: Final = counter(
-    "aquifer.remote.copy.requests", unit="{copy}", doc="Copies begun.", attributes=(TOPIC,)
+    "aquifer.remote.copy.requests",
+    unit="{copy}",
+    doc="Segment copies that were started.",
+    attributes=(TOPIC,),
 )
 COPY_ERRORS: Final = counter(
-    "aquifer.remote.copy.errors", unit="{run}", doc="Copy runs that failed.", attributes=(TOPIC,)
+    "aquifer.remote.copy.errors",
+    unit="{run}",
+    doc="Failed runs of a partition's copy task.",
+    attributes=(TOPIC,),
 )
 FETCH_BYTES: Final = counter(
     "aquifer.remote.fetch.bytes",
@@ -320,7 +390,10 @@ FETCH_REQUESTS: Final = counter(
 FETCH_ERRORS: Final = counter(
     "aquifer.remote.fetch.errors",
     unit="{fetch}",
-    doc="Failed remote reads, excluding out-of-range offsets and rejections.",
+    doc=(
+        "Remote reads that failed. Reads of out-of-range offsets and rejected reads are not "
+        "counted."
+    ),
     attributes=(TOPIC,),
 )
 REWRITE_BYTES: Final = counter(
@@ -338,7 +411,7 @@ REWRITE_ERRORS: Final = counter(
 DELETE_BYTES: Final = counter(
     "aquifer.remote.delete.bytes",
     unit="By",
-    doc="Bytes of `.log` files deleted.",
+    doc="Bytes of segment `.log` files that were deleted from remote storage.",
     attributes=(TOPIC,),
 )
 DELETE_REQUESTS: Final = counter(
@@ -356,25 +429,28 @@ DELETE_ERRORS: Final = counter(
 COPY_LAG_BYTES: Final = gauge(
     "aquifer.remote.copy.lag.bytes",
     unit="By",
-    doc="Bytes of rolled segments that are not remote.",
+    doc="Bytes of rolled segments that have not been copied to remote storage yet.",
     attributes=(TOPIC,),
 )
 COPY_LAG_SEGMENTS: Final = gauge(
     "aquifer.remote.copy.lag.segments",
     unit="{segment}",
-    doc="Rolled segments that are not remote.",
+    doc="Number of rolled segments that have not been copied to remote storage yet.",
     attributes=(TOPIC,),
 )
 COPY_LAG_AGE: Final = gauge(
     "aquifer.remote.copy.lag.age",
     unit="ms",
-    doc="Age of the oldest rolled segment that is not remote.",
+    doc="Age of the oldest rolled segment that has not been copied to remote storage yet.",
     attributes=(TOPIC,),
 )
 TASK_SINCE_SUCCESS: Final = gauge(
     "aquifer.task.since_success",
     unit="ms",
-    doc="Longest time without a success among the tasks of this type that are not idle.",
+    doc=(
+        "The longest time that any task of this type has gone without a successful run. Tasks "
+        "that have nothing to do are not counted."
+    ),
     attributes=(TASK,),
 )
 TASKS_FAILING: Final = gauge(
@@ -384,23 +460,31 @@ READER_ACTIVE: Final = gauge(
     "aquifer.remote.reader.active", unit="{fetch}", doc="Remote reads in flight."
 )
 READER_PENDING: Final = gauge(
-    "aquifer.remote.reader.pending", unit="{fetch}", doc="Remote reads waiting for a reader."
+    "aquifer.remote.reader.pending",
+    unit="{fetch}",
+    doc="Remote reads that are waiting for a free reader thread.",
 )
 INDEX_BEHIND: Final = gauge(
     "aquifer.remote.index.behind",
     unit="{partition}",
-    doc="Partitions whose local remote index lags behind remote storage.",
+    doc="Partitions for which the manager's index of remote segments lacks the newest segments.",
 )
 INDEX_ANSWERS: Final = counter(
     "aquifer.remote.index.answers",
     unit="{answer}",
-    doc="Lookups served from a local remote index because metadata did not respond.",
+    doc=(
+        "Segment lookups that the manager answered from its own index of remote segments, "
+        "because the metadata service did not respond."
+    ),
     attributes=(TOPIC,),
 )
 BROKER_READ_LIMIT: Final = gauge(
     "aquifer.broker.remote_reads.limit",
     unit="{read}",
-    doc="The broker's concurrency limit for remote reads; drops when event loop lag affects producers.",
+    doc=(
+        "The broker's current limit on concurrent remote reads. The broker lowers the limit "
+        "when its event loop lags enough to delay producers."
+    ),
 )
 BROKER_LOOP_DELAY: Final = gauge(
     "aquifer.broker.loop.delay",
@@ -410,7 +494,10 @@ BROKER_LOOP_DELAY: Final = gauge(
 KAFKA_REQUEST_DURATION: Final = histogram(
     "aquifer.kafka.request.duration",
     unit="s",
-    doc="Time from a complete request to its response, including waits for records or group members.",
+    doc=(
+        "Time from receiving a whole Kafka request to responding to it. This includes time "
+        "spent waiting for records or for other group members."
+    ),
     attributes=(KAFKA_API,),
 )
 KAFKA_PRODUCE_BYTES: Final = counter(
@@ -422,82 +509,132 @@ KAFKA_PRODUCE_BYTES: Final = counter(
 KAFKA_FETCH_BYTES: Final = counter(
     "aquifer.kafka.fetch.bytes",
     unit="By",
-    doc="Bytes of record batches sent to clients, local and remote ones.",
+    doc="Bytes of record batches sent to clients, from both local and remote segments.",
     attributes=(TOPIC,),
 )
 KAFKA_THROTTLE_TIME: Final = counter(
     "aquifer.kafka.throttle.time",
     unit="s",
-    doc="Time for which connections were muted because their clients exceeded a quota.",
+    doc=(
+        "Total time for which the broker stopped reading from connections because their "
+        "clients had exceeded a quota."
+    ),
     attributes=(KAFKA_API,),
 )
 METADATA_TOPIC_SPAN: Final = Span(
-    "metadata topic/{request}", doc="A Kafka request of the topic-based metadata manager."
+    "metadata topic/{request}",
+    doc=(
+        "A Kafka request sent by the RemoteLogMetadataManager that keeps segment metadata in "
+        "a topic."
+    ),
 )
-DISKLESS_STAGE: Final = Attribute("aquifer.stage", doc="`gather`, `put` or `commit`.")
-KAFKA_ERROR: Final = Attribute("aquifer.kafka.error", doc="Kafka error code, by name.")
+DISKLESS_STAGE: Final = Attribute(
+    "aquifer.stage",
+    doc=(
+        "Stage of a WAL file: `gather` (collecting batches), `put` (the upload) or `commit` "
+        "(from the upload to the last acknowledgement)."
+    ),
+)
+KAFKA_ERROR: Final = Attribute("aquifer.kafka.error", doc="Name of the Kafka error code.")
 SQL_SPAN: Final = Span(
     "{statement} {database}",
     doc="An SQL statement of the metadata service, with OpenTelemetry's `db.*` attributes.",
 )
 PLUGIN_SPAN: Final = Span(
     "kafka-plugin/{operation}",
-    doc="An operation of the plugin for Apache Kafka. Its offsets are those of the whole segment.",
+    doc=(
+        "An operation of Aquifer's plugin in Apache Kafka. The offset attributes describe the "
+        "whole segment, even if only a part of it is read."
+    ),
     attributes=(*_PARTITION, START_OFFSET, END_OFFSET, SEGMENT_ID, ENDPOINT),
 )
 PLUGIN_READ_SPAN: Final = Span(
     "kafka-plugin/read",
-    doc="Apache Kafka reads a segment's indexes and then its records; the parent of those operations.",
+    doc=(
+        "Apache Kafka reads a remote segment's indexes and then its records. This span is the "
+        "parent of the spans for those reads."
+    ),
     attributes=(*_PARTITION, START_OFFSET, END_OFFSET, SEGMENT_ID),
 )
 PEER_SPAN: Final = Span(
-    "broker/{request}", doc="A request between broker nodes, at its sender and its receiver."
+    "broker/{request}",
+    doc=(
+        "A request from one broker node to another. Both the sender and the receiver record a span."
+    ),
 )
 PRODUCE_SPAN: Final = Span(
     "produce",
-    doc="A Produce request, until it is answered. With several batches it names only the first topic.",
+    doc=(
+        "A broker handles a Produce request, up to the response. If the request has several "
+        "batches, the span names only the first batch's topic."
+    ),
     attributes=(*_RECORDS, ACKS, BATCHES, KAFKA_ERROR),
 )
 PRODUCE_BATCH_SPAN: Final = Span(
     "produce batch",
-    doc="One of several batches in a Produce request; it has the request's duration.",
+    doc=(
+        "One batch of a Produce request that has several batches. The span lasts as long as "
+        "the whole request."
+    ),
     attributes=(*_RECORDS, KAFKA_ERROR),
 )
 REMOTE_READ_SPAN: Final = Span(
     "remote read",
-    doc="A broker reads from a remote segment, for a cold fetch or ahead of one.",
+    doc=(
+        "A broker reads from a remote segment, either to answer a fetch or to read ahead of a "
+        "consumer."
+    ),
     attributes=(*_RECORDS, SEGMENT_ID, FETCH_OFFSET),
 )
 DISKLESS_READ_SPAN: Final = Span(
     "diskless/read",
     doc=(
-        "A broker downloads a range of a WAL file. The records are those of the first read that "
-        "waits for it, if any does."
+        "A broker downloads a byte range of a WAL file. If reads are waiting for the "
+        "download, the topic, partition and offset attributes describe the first of those "
+        "reads."
     ),
     attributes=(*_RECORDS, WAL_FILE),
 )
 DISKLESS_PRODUCE_SPAN: Final = Span(
     "diskless/produce",
-    doc="The diskless batches of a Produce request, until all have a result; linked to puts in other traces.",
+    doc=(
+        "A broker handles the diskless batches of a Produce request, until every batch has a "
+        "result. The span has trace links to the WAL uploads of those batches that are in "
+        "other traces."
+    ),
     attributes=(WAL_FILE,),
 )
 DISKLESS_PUT_SPAN: Final = Span(
     "diskless/put",
-    doc="Upload of a WAL file; child of its first sampled produce span and linked to the others.",
+    doc=(
+        "A broker uploads a WAL file. The span's parent is the first sampled "
+        "`diskless/produce` span with a batch in the file, and it has trace links to the "
+        "other such spans."
+    ),
     attributes=(WAL_FILE, BYTES),
 )
 DISKLESS_COMMIT_SPAN: Final = Span(
     "diskless/commit",
-    doc="A commit request to the batch coordinator; child of its first sampled put span and linked to the others.",
+    doc=(
+        "A broker asks the batch coordinator to commit uploaded batches. The span's parent is "
+        "the first sampled `diskless/put` span of those batches, and it has trace links to "
+        "the other such spans."
+    ),
 )
 DISKLESS_REPLICATE_SPAN: Final = Span(
     "diskless/replicate",
-    doc="A leader appends the placeholders of a commit request and awaits their replication.",
+    doc=(
+        "The leader of a leader-based partition appends placeholders for uploaded batches to "
+        "its log, and waits until they are replicated."
+    ),
 )
 DISKLESS_DURATION: Final = histogram(
     "aquifer.diskless.produce.duration",
     unit="s",
-    doc="Time of a WAL file by stage: gathering, the PUT, and from then until its last batch is acknowledged.",
+    doc=(
+        "Time that a WAL file spends in each stage: gathering batches, being uploaded, and "
+        "waiting after the upload until its last batch is acknowledged."
+    ),
     attributes=(DISKLESS_STAGE,),
 )
 DISKLESS_PUTS: Final = counter(
@@ -512,12 +649,18 @@ DISKLESS_PUT_BYTES: Final = counter(
 DISKLESS_COMMIT_REQUESTS: Final = counter(
     "aquifer.diskless.commit.requests",
     unit="{request}",
-    doc="Commit requests to the batch coordinator and to leaders, this broker included.",
+    doc=(
+        "Requests to commit uploaded batches that this broker sent to the batch coordinator "
+        "or to partition leaders. Requests for partitions that it leads itself are included."
+    ),
 )
 DISKLESS_COMMIT_BYTES: Final = counter(
     "aquifer.diskless.commit.bytes",
     unit="By",
-    doc="Payload of commit requests and results sent to other brokers.",
+    doc=(
+        "Bytes of commit requests and commit results that this broker sent to other brokers "
+        "for leader-based topics."
+    ),
 )
 DISKLESS_FAILED_BATCHES: Final = counter(
     "aquifer.diskless.failed_batches",
@@ -527,109 +670,152 @@ DISKLESS_FAILED_BATCHES: Final = counter(
 )
 KAFKA_CLIENT_ID: Final = Attribute("aquifer.kafka.client_id", doc="A Kafka client's `client.id`.")
 CLIENT_SETTING: Final = Attribute(
-    "aquifer.client.setting", doc="The client's setting to raise, or `none`."
+    "aquifer.client.setting", doc="The producer setting to raise for more throughput, or `none`."
 )
 BROKER_SETTING: Final = Attribute(
-    "aquifer.broker.setting", doc="The broker's limit that binds, or `none`."
+    "aquifer.broker.setting",
+    doc="The broker setting that limits the producer's throughput, or `none`.",
 )
 DISKLESS_BEHIND_TIME: Final = counter(
     "aquifer.diskless.behind.time",
     unit="s",
-    doc="Time for which connections had all their requests in flight and stayed behind, in spells of 2 s or more.",
+    doc=(
+        "Total time during which producers were falling behind while they had their maximum "
+        "number of requests in flight. Only periods of 2 s or more are counted."
+    ),
     attributes=(KAFKA_CLIENT_ID, CLIENT_SETTING, BROKER_SETTING),
 )
 DISKLESS_READ_ERRORS: Final = counter(
     "aquifer.diskless.read.errors",
     unit="{read}",
-    doc="Failures to materialise records that are not tiered yet.",
+    doc=(
+        "Failed reads of diskless records from WAL files, which hold the records until they "
+        "are tiered."
+    ),
     attributes=(OUTCOME,),
 )
 DISKLESS_BUFFER_BYTES: Final = gauge(
     "aquifer.diskless.buffer.bytes",
     unit="By",
     doc=(
-        "Used part of the WAL buffers. Leader-based and coordinated topics each have one of "
+        "Bytes in use in the broker's buffers for WAL files. Leader-based topics and "
+        "coordinated topics have separate buffers, each of the size "
         "`diskless.wal.buffer.bytes`."
     ),
 )
 DISKLESS_CACHE_BYTES: Final = gauge(
-    "aquifer.diskless.cache.bytes", unit="By", doc="Used part of `diskless.cache.bytes`."
+    "aquifer.diskless.cache.bytes",
+    unit="By",
+    doc="Bytes in the broker's cache of WAL files, which `diskless.cache.bytes` limits.",
 )
 COORDINATOR_ROUND_SPAN: Final = Span(
     "coordinator/round",
-    doc="A coordinator commits a round to PostgreSQL; child of its first sampled request and linked to the others.",
+    doc=(
+        "A coordinator commits a round of journal entries to PostgreSQL. The span's parent is "
+        "the first sampled request in the round, and it has trace links to the other sampled "
+        "requests."
+    ),
 )
 COORDINATOR_TAKEOVER_SPAN: Final = Span(
     "coordinator/takeover",
-    doc="A coordinator compares a shard's journal with its mirror and replays it.",
+    doc=(
+        "A coordinator takes over a shard: it compares the shard's journal with the mirror in "
+        "the bucket, and replays the journal."
+    ),
 )
 COORDINATOR_CHECKPOINT_SPAN: Final = Span(
-    "coordinator/checkpoint", doc="A coordinator mirrors and stores a checkpoint."
+    "coordinator/checkpoint",
+    doc=(
+        "A coordinator brings a shard's mirror in the bucket up to date, and then stores the "
+        "shard's checkpoint in PostgreSQL."
+    ),
 )
 COORDINATOR_DECISION: Final = Attribute(
     "aquifer.coordinator.decision",
-    doc="`accepted`, `refused`, or `deferred` until an earlier batch has arrived.",
+    doc=(
+        "What the coordinator did with a batch: `accepted`, `refused`, or `deferred` if the "
+        "batch must wait for an earlier one to arrive."
+    ),
 )
-COORDINATOR_ROLE: Final = Attribute("aquifer.coordinator.role", doc="`owner` or `standby`.")
+COORDINATOR_ROLE: Final = Attribute(
+    "aquifer.coordinator.role", doc="The coordinator's role for a shard: `owner` or `standby`."
+)
 COORDINATOR_SHARD: Final = Attribute("aquifer.coordinator.shard", doc="A shard's number.")
 COORDINATOR_BATCHES: Final = counter(
     "aquifer.coordinator.batches",
     unit="{batch}",
-    doc="Batches in the commit requests that a coordinator answered, resends included.",
+    doc=(
+        "Batches in the commit requests that a coordinator has answered, including batches "
+        "that brokers sent again."
+    ),
     attributes=(COORDINATOR_DECISION, COORDINATOR_SHARD),
 )
 COORDINATOR_SHARDS: Final = gauge(
     "aquifer.coordinator.shards",
     unit="{shard}",
-    doc="Shards that a coordinator serves or follows.",
+    doc="Shards that a coordinator serves as their owner or follows as a standby.",
     attributes=(COORDINATOR_ROLE,),
 )
 SHARD_LOAD: Final = gauge(
     "aquifer.coordinator.shard.load",
     unit="{core}",
-    doc="Share of a core that a shard has used in the last minute. Only its owner reports it.",
+    doc=(
+        "Fraction of one CPU core that a shard has used in the past minute. Only the "
+        "coordinator that owns the shard reports this metric."
+    ),
     attributes=(COORDINATOR_SHARD,),
 )
 COORDINATOR_LOGS: Final = gauge(
     "aquifer.coordinator.partitions",
     unit="{partition}",
-    doc="Partitions in a coordinator's memory.",
+    doc="Partitions whose state a coordinator holds in memory.",
 )
 COORDINATOR_BACKLOG: Final = gauge(
     "aquifer.coordinator.backlog",
     unit="By",
-    doc="Journal since the last checkpoint, in the shard that has most. Batches are refused above 64 MiB.",
+    doc=(
+        "Bytes written to a shard's journal since its last checkpoint, for the coordinator's "
+        "shard with the highest value. A shard refuses batches while its value is above 64 "
+        "MiB."
+    ),
 )
 COORDINATOR_MIRROR_AGE: Final = gauge(
     "aquifer.coordinator.unmirrored_age",
     unit="s",
-    doc="Age of the oldest round of the journal that the bucket does not have yet.",
+    doc=(
+        "Age of the oldest journal round that has not been written to the mirror in the bucket yet."
+    ),
 )
 COORDINATOR_RESULTS: Final = gauge(
     "aquifer.coordinator.remembered_results",
     unit="By",
     doc=(
-        "Memory of the results that a coordinator keeps for resends, in the shard that has most. "
-        "Batches are refused above 256 MiB."
+        "Memory used for the commit results that a coordinator keeps in case brokers resend "
+        "their requests, for its shard with the highest value. A shard refuses batches while "
+        "its value is above 256 MiB."
     ),
 )
-FINDING_CODE: Final = Attribute("aquifer.finding.code", doc="See [findings](findings.md).")
-FINDING_SEVERITY: Final = Attribute("aquifer.finding.severity", doc="`error` or `warning`.")
+FINDING_CODE: Final = Attribute("aquifer.finding.code", doc="The code of a [finding](findings.md).")
+FINDING_SEVERITY: Final = Attribute(
+    "aquifer.finding.severity", doc="Severity of a finding: `error` or `warning`."
+)
 PROCESS_BUSY: Final = gauge(
     "aquifer.process.busy",
     unit="1",
     doc=(
-        "Share of the last 15 s in which the process's event loop had work. At 1 the process is "
-        "saturated, even if it gets less than a core."
+        "Fraction of the past 15 s in which the process's event loop was busy. A value of 1 "
+        "means that the process is saturated, even if the machine gives it less than a whole "
+        "core."
     ),
 )
 HEALTH_FINDINGS: Final = gauge(
     "aquifer.health.findings",
     unit="{finding}",
     doc=(
-        "Findings in the whole cluster. Every manager reports those of its audit, every metadata "
-        "replica those of replicas, Apache Kafka's brokers and links, and every console all those "
-        "of `aquifer status`."
+        "Number of current findings in the whole cluster. Each manager reports the findings "
+        "of its audit. Each metadata replica reports the findings about service replicas, "
+        "Apache Kafka brokers and links. Each web console reports all findings that `aquifer "
+        "status` shows."
     ),
     attributes=(FINDING_CODE, FINDING_SEVERITY),
 )
@@ -637,15 +823,19 @@ LINK: Final = Attribute("aquifer.link", doc="Name of a link.")
 LINK_LAG: Final = gauge(
     "aquifer.link.lag",
     unit="{record}",
-    doc="Offsets that a link's source has and the copies lack. Every metadata replica reports the total.",
+    doc=(
+        "Number of offsets at a link's source that the link has not copied yet. Each replica "
+        "of the metadata service reports the link's total."
+    ),
     attributes=(LINK,),
 )
 LINK_BEHIND: Final = gauge(
     "aquifer.link.behind",
     unit="s",
     doc=(
-        "Age of the newest state of the source that all topics of a link have whole. It also "
-        "grows while the source or the managers are down."
+        "How far a link is behind its source in time: every topic of the link has all the "
+        "records that the source had this long ago. The value also grows while the source or "
+        "the managers are down."
     ),
     attributes=(LINK,),
 )
@@ -653,27 +843,37 @@ KAFKA_CLUSTER: Final = Attribute("aquifer.kafka.cluster", doc="Id of an Apache K
 KAFKA_COPY_LAG_BYTES: Final = gauge(
     "aquifer.kafka.copy.lag.bytes",
     unit="By",
-    doc="Bytes of Apache Kafka's rolled segments that are not remote. Every metadata replica reports the total.",
+    doc=(
+        "Bytes of Apache Kafka's rolled segments that have not been copied to remote storage "
+        "yet. Each replica of the metadata service reports the total over all brokers."
+    ),
     attributes=(KAFKA_CLUSTER, TOPIC),
 )
 KAFKA_COPY_LAG_AGE: Final = gauge(
     "aquifer.kafka.copy.lag.age",
     unit="ms",
-    doc="Age of the oldest of those segments.",
+    doc=(
+        "Age of Apache Kafka's oldest rolled segment that has not been copied to remote "
+        "storage yet."
+    ),
     attributes=(KAFKA_CLUSTER, TOPIC),
 )
 KAFKA_TASKS_FAILING: Final = gauge(
     "aquifer.kafka.tasks.failing",
     unit="{task}",
-    doc="Apache Kafka's copy and expiration tasks whose last attempt failed. Every metadata replica reports the total.",
+    doc=(
+        "Apache Kafka's copy and expiration tasks whose last attempt failed. Each replica of "
+        "the metadata service reports the total over all brokers."
+    ),
     attributes=(KAFKA_CLUSTER, TASK),
 )
 UNSERVED_SHARDS: Final = gauge(
     "aquifer.cluster.shards.unserved",
     unit="{shard}",
     doc=(
-        "Shards with partitions whose coordinator is missing or reports a problem. Every metadata "
-        "replica reports the cluster's total."
+        "Shards that have no coordinator, or whose coordinator reports a problem. Shards "
+        "without partitions are not counted. Each replica of the metadata service reports the "
+        "total for the whole cluster."
     ),
 )
 REPLICATION_BYTES: Final = counter(
@@ -694,12 +894,15 @@ REPLICATION_ISR_SHRINKS: Final = counter(
 REPLICATION_MAX_LAG: Final = gauge(
     "aquifer.replication.max_lag",
     unit="{record}",
-    doc="Most records by which a follower trails a partition that this broker leads.",
+    doc="The largest lag, in records, of any follower of the partitions that this broker leads.",
 )
 REPLICATION_UNDER_MIN_ISR: Final = gauge(
     "aquifer.replication.under_min_isr_partitions",
     unit="{partition}",
-    doc="Partitions that this broker leads with fewer in-sync replicas than `min.insync.replicas`.",
+    doc=(
+        "Partitions that this broker leads and that have fewer in-sync replicas than "
+        "`min.insync.replicas`."
+    ),
 )
 REPLICATION_FAILED_PARTITIONS: Final = gauge(
     "aquifer.replication.failed_partitions",
@@ -709,14 +912,17 @@ REPLICATION_FAILED_PARTITIONS: Final = gauge(
 OFFLINE_PARTITIONS: Final = gauge(
     "aquifer.cluster.partitions.offline",
     unit="{partition}",
-    doc="Partitions without a leader. Every metadata replica reports the cluster's total.",
+    doc=(
+        "Partitions without a leader. Each replica of the metadata service reports the total "
+        "for the whole cluster."
+    ),
 )
 UNDER_REPLICATED_PARTITIONS: Final = gauge(
     "aquifer.cluster.partitions.under_replicated",
     unit="{partition}",
     doc=(
-        "Partitions with fewer in-sync replicas than their replication factor. Every metadata "
-        "replica reports the cluster's total."
+        "Partitions with fewer in-sync replicas than their replication factor. Each replica "
+        "of the metadata service reports the total for the whole cluster."
     ),
 )
 TRANSACTIONS_COMMITTED: Final = counter(
@@ -727,12 +933,18 @@ TRANSACTIONS_COMMITTED: Final = counter(
 TRANSACTIONS_ABORTED: Final = counter(
     "aquifer.transactions.aborted",
     unit="{transaction}",
-    doc="Transactions that this broker aborted as their coordinator, including timeouts.",
+    doc=(
+        "Transactions that this broker aborted as their coordinator, including those that "
+        "timed out."
+    ),
 )
 TRANSACTIONS_HANGING: Final = gauge(
     "aquifer.transactions.hanging",
     unit="{transaction}",
-    doc="Open transactions in led partitions that no coordinator will end.",
+    doc=(
+        "Open transactions that no transaction coordinator will ever end, in the partitions "
+        "that this broker leads."
+    ),
 )
 CONSUMER_GROUP_LAG: Final = gauge(
     "aquifer.consumer_group.lag",
@@ -743,7 +955,10 @@ CONSUMER_GROUP_LAG: Final = gauge(
 SHARE_GROUP_LAG: Final = gauge(
     "aquifer.share_group.lag",
     unit="{record}",
-    doc="Records whose delivery is not complete, summed over the partitions that the broker leads.",
+    doc=(
+        "Records whose delivery to a share group is not complete, summed over the partitions "
+        "that the broker leads."
+    ),
     attributes=(GROUP, TOPIC),
 )
 KAFKA_CONNECTIONS: Final = gauge(
@@ -753,21 +968,30 @@ KAFKA_LISTENER: Final = Attribute("aquifer.kafka.listener", doc="Name of a Kafka
 CONNECTION_LIMIT: Final = Attribute(
     "aquifer.kafka.connection_limit",
     doc=(
-        "`max.connections`, `listener.max.connections`, `max.connections.per.ip`, `open files` or "
-        "`logins in progress`."
+        "The limit that caused a connection to be refused or closed: `max.connections`, "
+        "`listener.max.connections`, `max.connections.per.ip`, `open files` or `logins in "
+        "progress`."
     ),
 )
 KAFKA_CONNECTIONS_REFUSED: Final = counter(
     "aquifer.kafka.connections.refused",
     unit="{connection}",
-    doc="Connections refused at a limit, or closed to make room for another.",
+    doc=(
+        "Connections that were refused because a limit was reached, or were closed to make "
+        "room for a new connection."
+    ),
     attributes=(KAFKA_LISTENER, CONNECTION_LIMIT),
 )
 JWKS_URL: Final = Attribute(
-    "aquifer.oauth.jwks_url", doc="URL of an identity provider's keys, without its query."
+    "aquifer.oauth.jwks_url",
+    doc="URL of an identity provider's signing keys, without the query string.",
 )
 OAUTH_TOKEN_SPAN: Final = Span(
-    "oauth token", doc="A Kafka client of Aquifer asks the identity provider for a token."
+    "oauth token",
+    doc=(
+        "One of Aquifer's tools or services asks an identity provider for a token with which "
+        "to log in to Kafka."
+    ),
 )
 JWKS_READ_SPAN: Final = Span(
     "oauth/read_keys",
@@ -777,18 +1001,21 @@ JWKS_READ_SPAN: Final = Span(
 JWKS_READS: Final = counter(
     "aquifer.oauth.key_reads",
     unit="{read}",
-    doc="Reads of the identity provider's signing keys: `ok` or `failed`.",
+    doc="Reads of the identity provider's signing keys. The outcome is `ok` or `failed`.",
     attributes=(OUTCOME,),
 )
 WAL_FILES: Final = gauge(
     "aquifer.wal.files",
     unit="{file}",
     doc=(
-        "WAL files that are recorded or, for coordinated topics, were listed. Every manager "
-        "reports the cluster's total."
+        "Number of WAL files: those of leader-based topics that are registered in metadata, "
+        "plus those of coordinated topics that were found by listing the store. Each manager "
+        "reports the total for the whole cluster."
     ),
 )
-WAL_BYTES: Final = gauge("aquifer.wal.bytes", unit="By", doc="Size of the WAL files.")
+WAL_BYTES: Final = gauge(
+    "aquifer.wal.bytes", unit="By", doc="Total size of the cluster's WAL files."
+)
 WAL_OLDEST_AGE: Final = gauge("aquifer.wal.oldest_age", unit="s", doc="Age of the oldest WAL file.")
 WAL_DELETED_FILES: Final = counter(
     "aquifer.wal.deleted_files", unit="{file}", doc="WAL files that this manager deleted."
@@ -796,10 +1023,16 @@ WAL_DELETED_FILES: Final = counter(
 WAL_UNDELETABLE_FILES: Final = gauge(
     "aquifer.wal.undeletable_files",
     unit="{file}",
-    doc="WAL files and mirror objects whose last deletion by this manager failed.",
+    doc=(
+        "WAL files and objects of the journal's mirror that this manager failed to delete at "
+        "its last attempt."
+    ),
 )
 WAL_UNREADABLE_FILES: Final = gauge(
     "aquifer.wal.unreadable_files",
     unit="{file}",
-    doc="Unregistered WAL files whose footer the last scan could not parse.",
+    doc=(
+        "WAL files that are in the store but not registered in metadata, and whose footer the "
+        "manager could not parse in its last scan."
+    ),
 )

@@ -39,15 +39,18 @@ _NODE: Final = (
     non_negative_int(
         "node.id",
         None,
-        "Unique id of this broker. Required, except for stateless brokers, which get ids from 1000000000 up.",
+        (
+            "Unique id of this broker. It is required, except for stateless brokers, which are "
+            "assigned ids from 1000000000 up."
+        ),
         aliases=("broker.id",),
     ),
     boolean(
         "broker.stateless",
         False,
         (
-            "Makes this a broker without replicas or persistent data, which serves only "
-            "coordinated topics. The metadata service assigns its id."
+            "Makes the broker stateless: it holds no replicas or persistent data, and serves only "
+            "coordinated topics. The metadata service assigns the broker's id."
         ),
     ),
     define(
@@ -55,8 +58,9 @@ _NODE: Final = (
         ConfigType.INT,
         1,
         (
-            "Number of stateless brokers to run as one unit, each on a core. Worker N adds N to "
-            "every port. Limits, memory and PUTs count per worker."
+            "Number of stateless brokers to start together as worker processes, each of which "
+            "uses one core. Worker N, counted from 0, adds N to every configured port. Limits, "
+            "memory budgets and PUT rates apply to each worker separately."
         ),
         validator=between(1, 64),
     ),
@@ -66,9 +70,12 @@ _NODE: Final = (
     string_list(
         "listeners",
         ("PLAINTEXT://127.0.0.1:9092",),
-        "Listeners as NAME://host:port. An empty host binds all interfaces, over IPv4 and IPv6; "
-        "port 0 picks a free port. Beyond loopback, a listener needs TLS and a login, or "
-        "`AQUIFER_PRIVATE_NETWORK=true` in the environment.",
+        (
+            "Addresses on which the broker listens, as NAME://host:port. An empty host binds all "
+            "interfaces, over IPv4 and IPv6, and port 0 picks a free port. A listener that is not "
+            "on a loopback address needs TLS and client authentication, unless "
+            "`AQUIFER_PRIVATE_NETWORK=true` is set in the environment."
+        ),
         validator=not_empty,
     ),
     string_list(
@@ -79,7 +86,11 @@ _NODE: Final = (
     non_negative_long(
         "aquifer.advertised.dns.cache.ms",
         30_000,
-        "How long a broker whose name has a new address waits before it joins running brokers.",
+        (
+            "How long a starting broker waits before it joins a running cluster, if its "
+            "advertised host name has moved to a new IP address. The wait lets clients' DNS "
+            "caches drop the old address."
+        ),
     ),
     string_list(
         "listener.security.protocol.map",
@@ -99,7 +110,10 @@ _NODE: Final = (
     positive_long(
         "queued.max.request.bytes",
         268_435_456,
-        "Memory for requests in flight. When it is full, the broker reads one request at a time.",
+        (
+            "Memory for requests that are being received or processed. When it is used up, the "
+            "broker reads only one request at a time."
+        ),
     ),
     *CONNECTION_DEFINITIONS,
     positive_long(
@@ -113,7 +127,7 @@ _NODE: Final = (
         validator=at_least(1024),
     ),
     positive_int(
-        "request.timeout.ms", 30_000, "Timeout of the broker's requests to other services."
+        "request.timeout.ms", 30_000, "Timeout of the broker's requests to the metadata service."
     ),
 )
 
@@ -121,12 +135,18 @@ _TOPICS: Final = (
     boolean(
         "auto.leader.rebalance.enable",
         True,
-        "Whether this broker takes back the partitions whose preferred leader it is.",
+        (
+            "Whether this broker automatically takes back the leadership of partitions for which "
+            "it is the preferred leader."
+        ),
     ),
     positive_long(
         "leader.imbalance.check.interval.seconds",
         300,
-        "How often to take back preferred leadership.",
+        (
+            "Interval at which the broker checks for partitions whose leadership it should take "
+            "back as their preferred leader."
+        ),
     ),
     positive_int(
         "max.request.partition.size.limit",
@@ -136,25 +156,34 @@ _TOPICS: Final = (
     positive_long(
         "replica.alter.log.dirs.io.max.bytes.per.second",
         2**63 - 1,
-        "Rate limit shared by all moves between log directories.",
+        (
+            "Limit on the total bytes per second at which replicas are moved between this "
+            "broker's log directories."
+        ),
         dynamic=True,
     ),
     positive_int(
         "num.partitions",
         1,
-        "Default number of partitions of a new topic. The cluster uses the highest value of its brokers.",
+        (
+            "Default number of partitions of a new topic. If brokers have different values, the "
+            "cluster uses the highest."
+        ),
     ),
     define(
         "default.replication.factor",
         ConfigType.INT,
         1,
-        "Default replication factor of a new topic. The cluster uses the highest value of its brokers with a disk.",
+        (
+            "Default replication factor of a new topic. If the brokers with disks have different "
+            "values, the cluster uses the highest."
+        ),
         validator=between(1, 32_767),
     ),
     boolean(
         "auto.create.topics.enable",
         True,
-        "Whether a Metadata request for an unknown topic creates it.",
+        "Whether an unknown topic is created when a Metadata request names it.",
     ),
     boolean("delete.topic.enable", True, "Whether topics can be deleted."),
 )
@@ -175,7 +204,11 @@ _GROUPS: Final = (
         3_000,
         "How long a new group waits for more members before its first rebalance.",
     ),
-    positive_int("group.max.size", INT_MAX, "Maximum number of members in a group."),
+    positive_int(
+        "group.max.size",
+        INT_MAX,
+        "Maximum number of members in a group that uses the classic rebalance protocol.",
+    ),
     non_negative_int(
         "offset.metadata.max.bytes", 4_096, "Maximum size of the metadata committed with an offset."
     ),
@@ -183,16 +216,17 @@ _GROUPS: Final = (
         "offsets.retention.minutes",
         10_080,
         (
-            "How long a committed offset is kept. It stays longer while its group subscribes to "
-            "the topic, or has been empty for less than this."
+            "How long a committed offset is kept. The offset does not expire while its group "
+            "subscribes to the topic, nor until the group has been empty for this long."
         ),
     ),
     positive_long(
         "offsets.retention.check.interval.ms",
         600_000,
         (
-            "Interval between checks for expired offsets and unused groups. A group's new "
-            "coordinator waits this long before it deletes anything."
+            "Interval between checks for expired offsets and unused groups. A broker that has "
+            "just become a group's coordinator waits this long before it deletes any of the "
+            "group's data."
         ),
     ),
 )

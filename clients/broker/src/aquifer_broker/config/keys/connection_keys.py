@@ -21,7 +21,7 @@ _LISTENER_KEY: Final = re.compile(
 
 
 def _parse_overrides(text: str) -> dict[str, int] | None:
-    """Counts by host; None if the text is malformed."""
+    """Parses `host:count` pairs into connection limits by host. Returns None if the text is malformed."""
     overrides = {}
     for entry in filter(None, map(str.strip, text.split(","))):
         match = _OVERRIDE.fullmatch(entry)
@@ -42,15 +42,18 @@ CONNECTION_DEFINITIONS: Final = (
         _CONNECTIONS,
         INT_MAX,
         (
-            "Maximum number of connections, capped at half the open file limit. The prefix "
-            "`listener.name.<listener>.` limits one listener."
+            "Maximum number of connections, capped at half of the process's open file limit. To "
+            "limit a single listener, prefix the key with `listener.name.<listener>.`."
         ),
         dynamic=True,
     ),
     non_negative_int(
         _PER_IP,
         INT_MAX,
-        "Maximum connections from one IP address; 0 admits only the addresses that have an override.",
+        (
+            "Maximum number of connections from one IP address. With 0, only the addresses in "
+            "`max.connections.per.ip.overrides` can connect."
+        ),
         dynamic=True,
     ),
     string(
@@ -67,8 +70,8 @@ CONNECTION_DEFINITIONS: Final = (
         _RATE,
         INT_MAX,
         (
-            "Maximum new connections per second; further ones wait. The prefix "
-            "`listener.name.<listener>.` limits one listener."
+            "Maximum number of new connections per second. Further connections wait. To limit a "
+            "single listener, prefix the key with `listener.name.<listener>.`."
         ),
         dynamic=True,
     ),
@@ -76,13 +79,16 @@ CONNECTION_DEFINITIONS: Final = (
 
 
 def limited_listener(key: str) -> str | None:
-    """The listener whose connections a `listener.name.` key limits."""
+    """Returns the listener's name if `key` is a per-listener connection limit, and otherwise None."""
     match = _LISTENER_KEY.fullmatch(key)
     return match["listener"].upper() if match else None
 
 
 def listener_limit_definition(key: str) -> Definition | None:
-    """The definition of a `listener.name.` key that limits connections."""
+    """Returns the definition of a per-listener connection limit, or None if `key` is not such a limit.
+
+    It is the definition of the broker-wide key, except that it always allows 0.
+    """
     match = _LISTENER_KEY.fullmatch(key)
     if match is None:
         return None

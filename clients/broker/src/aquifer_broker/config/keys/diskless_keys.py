@@ -18,16 +18,22 @@ DISKLESS_DEFINITIONS: Final = (
         "diskless.wal.file.bytes",
         ConfigType.INT,
         8 << 20,
-        "Size at which a WAL file is full and is uploaded. A larger batch gets a file of its own.",
+        (
+            "Size at which a WAL file is full and is uploaded. A batch that is larger than this "
+            "gets a file of its own."
+        ),
         validator=between(1, 64 << 20),
     ),
     define(
         PUTS_PER_SECOND,
         ConfigType.DOUBLE,
         4.0,
-        "Maximum uploads per second of WAL files that are not full, while producers keep up. "
-        "Higher values lower latency and raise cost. Use 1000 for a store whose requests are "
-        "free: the broker then finds its own pace.",
+        (
+            "How many times per second, at most, the broker uploads a WAL file that is not yet "
+            "full, as long as no producer is falling behind. Higher values lower the latency and "
+            "raise the cost. If your store does not charge for requests, set 1000: the broker "
+            "then chooses the rate itself."
+        ),
         validator=between(1, 1000),
         dynamic=True,
     ),
@@ -35,64 +41,81 @@ DISKLESS_DEFINITIONS: Final = (
         MAX_PUTS_PER_SECOND,
         ConfigType.DOUBLE,
         None,
-        "Maximum uploads per second of WAL files that are not full, when producers fall behind. "
-        f"Defaults to `{PUTS_PER_SECOND}` if that is set, and otherwise to {DEFAULT_CAP_PER_S:g}, "
-        f"or {DEFAULT_HIGHER_CAP_PER_S:g} for a producer with one request in flight, or with a "
-        "request for each of many partitions.",
+        (
+            "How many times per second, at most, the broker uploads a WAL file that is not yet "
+            f"full, while a producer is falling behind. If only `{PUTS_PER_SECOND}` is set, its "
+            f"value applies here too. If neither key is set, the limit is {DEFAULT_CAP_PER_S:g}. "
+            f"That default rises to {DEFAULT_HIGHER_CAP_PER_S:g} for a producer that allows only "
+            "one request in flight, or that sends a separate request for each of many partitions."
+        ),
         validator=between(1, 1000),
         dynamic=True,
     ),
     boolean(
         "diskless.producer.pacing.enable",
         True,
-        "Whether a producer with all its requests in flight is paused until the next WAL upload is due."
-        " This lowers its latency, and shows as throttle time.",
+        (
+            "Whether the broker pauses a producer once the producer has its maximum number of "
+            "requests in flight. The pause lasts until the next WAL upload is due. It lowers the "
+            "producer's latency, and is reported to the producer as throttle time."
+        ),
         dynamic=True,
     ),
     positive_long(
         "diskless.wal.buffer.bytes",
         64 << 20,
         (
-            "Memory for batches until they are uploaded; producers wait when it is full, or "
-            "earlier if the store is slow. Leader-based and coordinated topics each get this much."
+            "Memory for diskless batches that have not been uploaded yet. Producers must wait "
+            "when this memory is used up, or sooner if the store is slow. Leader-based topics and "
+            "coordinated topics have separate buffers of this size."
         ),
     ),
     positive_long(
         "diskless.cache.bytes",
         4 << 30,
         (
-            "Disk space for cached WAL files, in `diskless.cache` under the first online log dir. "
-            "The newest 64 MiB are in memory."
+            "Disk space for cached WAL files, which are kept in the subdirectory `diskless.cache` "
+            "of the first online log directory. The newest 64 MiB of the cache are held in "
+            "memory."
         ),
     ),
     positive_long(
         "diskless.segment.ms",
         600_000,
-        "Age at which a diskless segment is due to roll, even when idle.",
+        (
+            "Age at which the active segment of a diskless partition is due to be rolled, even if "
+            "the partition receives no more records."
+        ),
     ),
     define(
         "diskless.segment.max.delay.ms",
         ConfigType.LONG,
         MAX_ROLL_DELAY_MS,
-        "How long a due segment may wait for its turn on a broker with many slow partitions."
-        " With `diskless.segment.ms`, this bounds the lifetime of WAL files. Lower values cost more requests and CPU.",
+        (
+            "How long the roll of a diskless segment may be postponed after `diskless.segment.ms` "
+            "has passed. A broker with many low-traffic partitions postpones rolls to spread them "
+            "over time. This setting and `diskless.segment.ms` together limit how long WAL files "
+            "are kept. A shorter delay costs more store requests and CPU time."
+        ),
         validator=between(0, MAX_ROLL_DELAY_MS),
     ),
     string_list(
         "diskless.storage.endpoints",
         (),
         (
-            "Storage replicas in this broker's zone, preferred for WAL files. Otherwise the "
-            "storage plugin's endpoints are used."
+            "Addresses of the storage service's replicas in this broker's zone, which the broker "
+            "prefers for WAL files. If the list is empty or those replicas are unavailable, the "
+            "broker uses `remote.log.storage.endpoints`."
         ),
     ),
 )
 
 
 def derived_diskless_values(given: Container[str]) -> dict[str, Any]:
-    """The defaults that depend on which keys are set.
+    """Returns the defaults that depend on which keys the user has set (`given`).
 
-    A maximum of 0, which nobody can set, selects the default caps.
+    If neither upload rate is set, the maximum rate becomes 0. Users cannot set that value, and it
+    tells `DisklessSettings` to use the default caps.
     """
     if PUTS_PER_SECOND in given or MAX_PUTS_PER_SECOND in given:
         return {}

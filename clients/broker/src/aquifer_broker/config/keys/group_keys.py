@@ -18,34 +18,49 @@ from aquifer_core.config.definitions import (
 )
 from aquifer_core.config.kinds import boolean, positive_int, string, string_list
 
-# Group config -> default, lower limit, upper limit, description. Each has three broker keys.
+# Maps a group config to its default, lower limit, upper limit and description. The default and the
+# two limits each have a broker key.
 _BOUNDED: Final = {
     "consumer.session.timeout.ms": (
         45_000,
         45_000,
         60_000,
-        "Time without a heartbeat after which a consumer is removed.",
+        "A consumer that sends no heartbeat for this long is removed from its group.",
     ),
     "consumer.heartbeat.interval.ms": (5_000, 5_000, 15_000, "Heartbeat interval of consumers."),
     "share.session.timeout.ms": (
         45_000,
         45_000,
         60_000,
-        "Time without a heartbeat after which a share consumer is removed.",
+        "A share consumer that sends no heartbeat for this long is removed from its group.",
     ),
     "share.heartbeat.interval.ms": (5_000, 5_000, 15_000, "Heartbeat interval of share consumers."),
     "share.record.lock.duration.ms": (
         30_000,
         15_000,
         60_000,
-        "Time to acknowledge a record before it is delivered again.",
+        (
+            "How long a share consumer has to acknowledge a record before the record is delivered "
+            "again."
+        ),
     ),
-    "share.delivery.count.limit": (5, 2, 10, "Delivery attempts after which a record is archived."),
+    "share.delivery.count.limit": (
+        5,
+        2,
+        10,
+        (
+            "Number of delivery attempts after which a share group archives a record and stops "
+            "delivering it."
+        ),
+    ),
     "share.partition.max.record.locks": (
         2_000,
         100,
         4_000,
-        "How many offsets delivery may run ahead of the oldest unfinished record.",
+        (
+            "How far, in offsets, a share group may read beyond the oldest record of a partition "
+            "whose delivery is not complete."
+        ),
     ),
 }
 _DURATION: Final = re.compile(
@@ -68,10 +83,12 @@ def _reset_strategy(value: str) -> str | None:
 
 
 def _limit_key(name: str, limit: str) -> str:
+    """Returns the broker key for a group config's `min` or `max`, such as `group.share.min.session.timeout.ms`."""
     return "group." + name.replace(".", f".{limit}.", 1)
 
 
 def _bounded_keys() -> Iterator[Definition]:
+    """Yields the broker keys for the default, the minimum and the maximum of each config in `_BOUNDED`."""
     for name, (default, low, high, doc) in _BOUNDED.items():
         valid = between(2, 25) if name == "share.delivery.count.limit" else at_least(1)
         for key, value, text in (
@@ -87,7 +104,10 @@ GROUP_BROKER_DEFINITIONS: Final = (
     string_list(
         "group.consumer.assignors",
         ("uniform", "range"),
-        "Assignors that consumers may choose. The first is the default.",
+        (
+            "Server-side partition assignors from which consumers may choose. The first one is "
+            "the default."
+        ),
         validator=lambda names: not_empty(names) or each_of("uniform", "range")(names),
     ),
     positive_int(

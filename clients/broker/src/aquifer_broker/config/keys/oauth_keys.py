@@ -28,34 +28,49 @@ OAUTH_DEFINITIONS: Final = (
         ConfigType.LONG,
         3_600_000,
         (
-            "Interval between reads of the signing keys (at most 5 s for a file). A withdrawn key "
-            "can stay valid this long."
+            "Interval at which the broker reloads the identity provider's signing keys. Keys from "
+            "a `file:` URL are reloaded at least every 5 s. The broker may accept a withdrawn key "
+            "until the next reload."
         ),
         validator=at_least(100),
     ),
     positive_long(
         "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms",
         100,
-        "Delay after a failed read of the keys; it doubles with each failure.",
+        (
+            "Delay before the broker retries a failed read of the identity provider's signing "
+            "keys. The delay doubles with each failure."
+        ),
     ),
     positive_long(
         "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms",
         10_000,
-        "Maximum delay after a failed read of the keys.",
+        (
+            "Maximum delay before the broker retries a failed read of the identity provider's "
+            "signing keys."
+        ),
     ),
     optional_string("sasl.oauthbearer.expected.issuer", "The `iss` claim that a token must have."),
     string_list(
-        "sasl.oauthbearer.expected.audience", (), "A token's `aud` claim must have one of these."
+        "sasl.oauthbearer.expected.audience",
+        (),
+        "Accepted audiences. A token's `aud` claim must contain at least one of them.",
     ),
     boolean(
         "sasl.oauthbearer.allow.unverified.issuer",
         False,
-        "Whether the expected issuer may be unset, which admits any issuer.",
+        (
+            "Allows `sasl.oauthbearer.expected.issuer` to be unset, in which case tokens from any "
+            "issuer are accepted."
+        ),
     ),
     boolean(
         "sasl.oauthbearer.allow.unverified.audience",
         False,
-        "Whether the expected audience may be unset, which admits tokens for other applications.",
+        (
+            "Allows `sasl.oauthbearer.expected.audience` to be unset, in which case tokens that "
+            "were issued for other applications are accepted too."
+        ),
     ),
     string(
         "sasl.oauthbearer.sub.claim.name",
@@ -66,18 +81,24 @@ OAUTH_DEFINITIONS: Final = (
     string(
         "sasl.oauthbearer.scope.claim.name",
         "scope",
-        "The claim that holds the scopes. They grant nothing, but must not be blank or repeated.",
+        (
+            "The token claim that holds the scopes. The broker grants no rights based on scopes, "
+            "but refuses a token with a blank or repeated scope."
+        ),
         validator=not_empty,
     ),
     non_negative_int(
         "sasl.oauthbearer.clock.skew.seconds",
         30,
-        "Allowed difference between the clocks of the provider and the broker.",
+        "Allowed difference between the clocks of the identity provider and the broker.",
     ),
     string(
         "sasl.oauthbearer.jwt.validator.class",
         _VALIDATORS[0],
-        "Only Kafka's own validator for brokers is supported.",
+        (
+            "Class that validates tokens. Only Kafka's `DefaultJwtValidator` and "
+            "`BrokerJwtValidator` are accepted."
+        ),
         validator=one_of(*_VALIDATORS),
     ),
 )

@@ -25,14 +25,17 @@ REMOTE_DEFINITIONS: Final = (
     boolean(
         "remote.log.storage.enable",
         False,
-        "Enables tiered storage. Without it, the broker loads no storage plugin and does not use the manager.",
+        (
+            "Enables tiered storage. If false, the broker loads no storage plugin and does not "
+            "use the manager service."
+        ),
         aliases=("remote.log.storage.system.enable",),
     ),
     define(
         "remote.log.storage.manager.class.name",
         ConfigType.CLASS,
         None,
-        "Dotted path of the RemoteStorageManager class. Required for tiered storage.",
+        "Dotted Python path of the RemoteStorageManager class. It is required for tiered storage.",
         validator=not_empty,
     ),
     define(
@@ -40,8 +43,9 @@ REMOTE_DEFINITIONS: Final = (
         ConfigType.CLASS,
         None,
         (
-            f"Dotted path of the RemoteLogMetadataManager class; `{GRPC_METADATA_MANAGER}` uses "
-            "PostgreSQL. If unset, segment metadata is kept in an internal topic."
+            f"Dotted Python path of the RemoteLogMetadataManager class. `{GRPC_METADATA_MANAGER}` "
+            "keeps segment metadata in PostgreSQL. If no class is set, segment metadata is kept "
+            "in an internal topic."
         ),
         validator=not_empty,
     ),
@@ -57,7 +61,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.manager.task.interval.ms",
         ConfigType.LONG,
         30_000,
-        "Interval between runs of a partition's tasks.",
+        "Interval between runs of a partition's copy and expiration tasks.",
         validator=between(1, INT_MAX),
         counts_elsewhere="AQUIFER_MANAGER_TASK_INTERVAL_MS of the manager",
     ),
@@ -77,7 +81,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.reader.threads",
         ConfigType.INT,
         10,
-        "Maximum concurrent read plans and searches by timestamp.",
+        "Maximum number of concurrent lookups in remote segments, by offset or by timestamp.",
         validator=between(1, 1000),
         counts_elsewhere="AQUIFER_MANAGER_READER_THREADS of the manager",
     ),
@@ -85,13 +89,16 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.reader.max.pending.tasks",
         ConfigType.INT,
         100,
-        "Maximum queued remote reads; further fetches get an empty, throttled response.",
+        (
+            "Maximum number of remote reads that may wait in the queue. Further fetches get an "
+            "empty response with a throttle time."
+        ),
         validator=between(1, 100_000),
     ),
     positive_long(
         "remote.log.index.file.cache.total.size.bytes",
         1 << 30,
-        "Disk space of the remote index cache.",
+        "Disk space for the cached indexes of remote segments.",
         counts_elsewhere="AQUIFER_MANAGER_INDEX_CACHE_BYTES of the manager",
     ),
     non_negative_int(
@@ -120,7 +127,10 @@ REMOTE_DEFINITIONS: Final = (
     positive_long(
         "remote.log.manager.fetch.max.bytes.per.second",
         LONG_MAX,
-        "Rate limit for this broker's reads of remote segments for consumers.",
+        (
+            "Limit on the bytes per second that this broker reads from remote segments to serve "
+            "consumers."
+        ),
         dynamic=True,
     ),
 )

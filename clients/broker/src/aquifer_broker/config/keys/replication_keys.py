@@ -18,14 +18,18 @@ REPLICATION_DEFINITIONS: Final = (
     optional_string(
         "inter.broker.listener.name",
         (
-            "The listener that other brokers connect to. Defaults to the first listener or, "
-            "without SASL and an authorizer, a copy of it on a free port."
+            "The listener that other brokers connect to. It defaults to the first listener. If "
+            "the broker has neither a SASL listener nor an authorizer, the default is instead an "
+            "extra listener on a free port, with the first listener's settings."
         ),
     ),
     string(
         "ssl.endpoint.identification.algorithm",
         "https",
-        "`https` checks the host name in another broker's certificate; empty skips that check.",
+        (
+            "With `https`, the broker checks the host name in another broker's certificate. An "
+            "empty value skips that check."
+        ),
         validator=lambda value: (
             None if value.lower() in ("https", "") else "must be https or empty"
         ),
@@ -41,13 +45,19 @@ REPLICATION_DEFINITIONS: Final = (
     positive_int(
         "replica.fetch.max.bytes",
         4 << 20,
-        "Bytes that a follower fetches per partition at once; a larger batch is still replicated.",
+        (
+            "Maximum bytes per partition in one fetch of a follower. A batch that is larger than "
+            "this is still replicated."
+        ),
     ),
     define(
         "replica.fetch.response.max.bytes",
         ConfigType.INT,
         6 << 20,  # Small enough for the allocator to reuse the buffer.
-        "Bytes that a follower fetches from one leader at once; a larger batch is still replicated.",
+        (
+            "Maximum bytes, over all partitions, in one fetch of a follower from a leader. A "
+            "batch that is larger than this is still replicated."
+        ),
         validator=at_least(1),
     ),
     positive_int(
@@ -58,36 +68,46 @@ REPLICATION_DEFINITIONS: Final = (
         "aquifer.shutdown.isr.wait.ms",
         0,
         (
-            "How long a broker delays its shutdown while leaving would take a partition below "
-            "`min.insync.replicas`. Add it to your supervisor's kill timeout."
+            "Maximum time for which a broker delays its shutdown if stopping would leave a "
+            "partition with fewer in-sync replicas than `min.insync.replicas`. Add this time to "
+            "the timeout after which your process supervisor kills the broker."
         ),
     ),
     optional_string(
         "replica.selector.class",
         (
-            f"`{RACK_AWARE_SELECTOR}` sends consumers to an in-sync replica in their "
-            "`client.rack`. By default they read from the leader."
+            f"Set this to `{RACK_AWARE_SELECTOR}` to let consumers read from an in-sync replica "
+            "whose rack matches their `client.rack`. If unset, consumers read from the leader."
         ),
         validator=one_of(RACK_AWARE_SELECTOR),
     ),
     positive_long(
         "leader.replication.throttled.rate",
         LONG_MAX,
-        "Bytes per second sent to out-of-sync followers of the replicas in `leader.replication.throttled.replicas`.",
+        (
+            "Limit on the bytes per second that this broker sends as a leader to out-of-sync "
+            "followers. It applies to the replicas listed in a topic's "
+            "`leader.replication.throttled.replicas`."
+        ),
         dynamic=True,
     ),
     positive_long(
         "follower.replication.throttled.rate",
         LONG_MAX,
-        "Bytes per second fetched by the out-of-sync replicas in `follower.replication.throttled.replicas`.",
+        (
+            "Limit on the bytes per second that this broker fetches as an out-of-sync follower. "
+            "It applies to the replicas listed in a topic's "
+            "`follower.replication.throttled.replicas`."
+        ),
         dynamic=True,
     ),
     positive_long(
         "aquifer.reassignment.throttled.rate",
         LONG_MAX,
         (
-            "Bytes per second, in each direction, for the out-of-sync replicas that a "
-            "reassignment adds. `aquifer rebalance` sets it."
+            "Limit on the bytes per second that this broker sends, and separately fetches, for "
+            "replicas that a reassignment has added and that are not yet in sync. `aquifer "
+            "rebalance` sets this key."
         ),
         dynamic=True,
     ),

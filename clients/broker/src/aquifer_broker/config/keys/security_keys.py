@@ -50,14 +50,20 @@ LISTENER_DEFINITIONS: Final = (
             string(
                 f"ssl.{store}.type",
                 "PEM",
-                "`PEM`, `PKCS12` or `JKS`. The broker detects the actual format from the file.",
+                (
+                    "Format of the file: `PEM`, `PKCS12` or `JKS`. Whatever the value, the broker detects "
+                    "the format from the file itself."
+                ),
             ),
             optional_string(
                 f"ssl.{store}.password", f"Password of a PKCS12 or JKS {name}.", sensitive=True
             ),
             optional_string(
                 f"aquifer.ssl.{store}.password.file",
-                f"File that holds `ssl.{store}.password`. It is reloaded with the {name}.",
+                (
+                    f"File that holds the value of `ssl.{store}.password`. The file is read again whenever "
+                    f"the {name} is reloaded."
+                ),
             ),
         )
     ),
@@ -70,8 +76,9 @@ LISTENER_DEFINITIONS: Final = (
         "ssl.client.auth",
         "none",
         (
-            "Whether clients must present a certificate: `none`, `requested` or `required`. On a "
-            "SASL_SSL listener it needs the listener's prefix."
+            "Whether clients must present a certificate: `none`, `requested` or `required`. For a "
+            "SASL_SSL listener, this key applies only with the prefix "
+            "`listener.name.<listener>.`."
         ),
         validator=one_of("none", "requested", "required"),
     ),
@@ -79,8 +86,8 @@ LISTENER_DEFINITIONS: Final = (
         "ssl.principal.mapping.rules",
         "DEFAULT",
         (
-            "Rules that turn a certificate's subject into a user name: "
-            "`RULE:pattern/replacement/[LU]` or `DEFAULT`, separated by commas."
+            "Comma-separated rules that turn a certificate's subject into a user name. Each rule "
+            "is `RULE:pattern/replacement/[LU]` or `DEFAULT`."
         ),
     ),
     string_list(
@@ -90,7 +97,10 @@ LISTENER_DEFINITIONS: Final = (
     ),
     optional_string(
         "aquifer.sasl.users.file",
-        "File of `name=password` lines, valid for every enabled mechanism and reloaded every 5 s.",
+        (
+            "File with one `name=password` line for each SASL user. These users can log in with "
+            "every enabled password mechanism. The file is reloaded every 5 s."
+        ),
     ),
     define(
         "sasl.server.max.receive.size",
@@ -102,19 +112,23 @@ LISTENER_DEFINITIONS: Final = (
     positive_int(
         "aquifer.authentication.timeout.ms",
         15_000,
-        "Time allowed for the TLS handshake, and again for SASL.",
+        (
+            "Time that a client has to complete the TLS handshake. The client then has the same "
+            "time again for SASL authentication."
+        ),
     ),
     non_negative_int(
         "connection.failed.authentication.delay.ms",
         100,
-        "Delay of the response to a failed SASL authentication.",
+        "How long the broker waits before it responds to a failed SASL authentication.",
     ),
     non_negative_long(
         MAX_REAUTH,
         0,
         (
-            "Maximum lifetime of a SASL session (KIP-368); with 0, only a token's expiry ends it. "
-            "The prefix `listener.name.<listener>.<mechanism>.` limits one mechanism."
+            "Maximum lifetime of a SASL session, after which the client must authenticate again "
+            "(KIP-368). With 0, a session ends only when its OAuth token expires. To limit a "
+            "single mechanism, prefix the key with `listener.name.<listener>.<mechanism>.`."
         ),
     ),
 )
@@ -126,28 +140,41 @@ SECURITY_DEFINITIONS: Final = (
     optional_string(
         "sasl.jaas.config",
         (
-            "JAAS line with PLAIN's users, the inter-broker login or an identity provider's trust "
-            "store. It needs the prefix `listener.name.<listener>.<mechanism>.`."
+            "JAAS configuration, which can hold the users of the PLAIN mechanism, this broker's "
+            "login to other brokers, or the trust store for an identity provider. The key must "
+            "have the prefix `listener.name.<listener>.<mechanism>.`."
         ),
         sensitive=True,
     ),
     optional_string(
         "security.inter.broker.protocol",
-        "Protocol of the inter-broker listener. It selects that listener if `inter.broker.listener.name` is unset.",
+        (
+            "Security protocol that brokers use between each other. If "
+            "`inter.broker.listener.name` is unset, they use the listener that has this protocol."
+        ),
         validator=lambda value: one_of(*PROTOCOLS)(value.upper()),
     ),
     optional_string(
         "sasl.mechanism.inter.broker.protocol",
-        "SASL mechanism between brokers. Defaults to the first enabled one other than OAUTHBEARER.",
+        (
+            "SASL mechanism with which brokers log in to each other. It defaults to the first "
+            "enabled mechanism other than OAUTHBEARER."
+        ),
     ),
     optional_string(
         "aquifer.sasl.inter.broker.user",
-        "The user in `aquifer.sasl.users.file` as which this broker logs in to other brokers.",
+        (
+            "User name with which this broker logs in to other brokers. The user must be listed "
+            "in `aquifer.sasl.users.file`."
+        ),
     ),
     string(
         "authorizer.class.name",
         "",
-        f"`{AUTHORIZER}` enforces ACLs. If empty, every client may do everything.",
+        (
+            f"Set this to `{AUTHORIZER}` to enforce ACLs. If it is empty, every client may do "
+            "everything."
+        ),
         validator=lambda value: (
             None if value in _AUTHORIZERS else f"the only authorizer is {AUTHORIZER}"
         ),
@@ -155,17 +182,20 @@ SECURITY_DEFINITIONS: Final = (
     string(
         "super.users",
         "",
-        "Principals that need no ACLs, separated by semicolons. Include the brokers.",
+        (
+            "Principals that need no ACLs, separated by semicolons. Include the brokers' own "
+            "principals."
+        ),
     ),
     boolean(
         "allow.everyone.if.no.acl.found",
         False,
-        "Whether a resource without any ACL is open to all.",
+        "Whether every client may use a resource that has no ACL.",
     ),
     string(
         "principal.builder.class",
         _PRINCIPAL_BUILDER,
-        "Only Kafka's default is supported.",
+        "Class that derives a client's principal. Only Kafka's default class is supported.",
         validator=one_of(_PRINCIPAL_BUILDER),
     ),
 )

@@ -26,8 +26,9 @@ SUITE_DEFINITIONS: Final = (
     optional_string(
         "aquifer.read.replica.of",
         (
-            "Makes this broker a read replica of the cluster with this id. `auto` selects the "
-            "only cluster that uses `remote.log.metadata.endpoints`."
+            "Makes this broker a read replica of the cluster that has this id. Instead of an id "
+            "you can give `auto`, if only one cluster uses the metadata service at "
+            "`remote.log.metadata.endpoints`."
         ),
     ),
     string(
@@ -39,26 +40,40 @@ SUITE_DEFINITIONS: Final = (
         "aquifer.allow.unprotected.copies",
         False,
         (
-            "Accepts that the topics of a link or read replica lose the protection of their "
-            "source's ACLs. Otherwise only an authorizer with an ACL lets a client read them."
+            "If true, topics that come from a link's or read replica's source cluster can be read "
+            "like any other topic, even if ACLs protect them at the source. If false, reading "
+            "such a protected topic requires an authorizer on this broker, and a client that is a "
+            "super user or is allowed by an ACL."
         ),
     ),
     string(
         "aquifer.broker.log.service.listener",
         "127.0.0.1:0",
-        "host:port on which BrokerLogService is served to the manager.",
+        (
+            "host:port on which the broker serves BrokerLogService, the gRPC API through which "
+            "managers read its logs."
+        ),
     ),
     optional_string(
         "aquifer.broker.log.service.advertised",
-        "host:port at which the manager connects to BrokerLogService; defaults to the listener.",
+        (
+            "host:port at which managers reach this broker's gRPC API (BrokerLogService). It "
+            "defaults to `aquifer.broker.log.service.listener`."
+        ),
     ),
     optional_string(
         "aquifer.tls.ca.file",
-        "PEM file with the CA certificates of Aquifer's services. Enables TLS to metadata, manager and storage.",
+        (
+            "PEM file with the CA certificates of Aquifer's services. Setting it makes the broker "
+            "use TLS for its connections to the metadata, manager and storage services."
+        ),
     ),
     optional_string(
         "aquifer.tls.certificate.file",
-        "PEM certificate chain that this broker presents to services. Also enables mutual TLS on BrokerLogService.",
+        (
+            "PEM certificate chain that this broker presents to Aquifer's services. Setting it "
+            "also turns on mutual TLS for the broker's own gRPC API (BrokerLogService)."
+        ),
     ),
     optional_string("aquifer.tls.key.file", "PEM private key for `aquifer.tls.certificate.file`."),
     optional_string(
@@ -68,7 +83,10 @@ SUITE_DEFINITIONS: Final = (
     string(
         "aquifer.tls.client.auth",
         "required",
-        "Whether BrokerLogService requires client certificates; with `none`, callers send tokens.",
+        (
+            "Whether the broker's gRPC API (BrokerLogService) requires client certificates. With "
+            "`none`, callers authenticate with tokens instead."
+        ),
         validator=one_of("required", "none"),
     ),
     optional_string(
@@ -76,17 +94,27 @@ SUITE_DEFINITIONS: Final = (
     ),
     optional_string(
         "aquifer.auth.identities.file",
-        "File of `NAME ROLE CREDENTIAL` lines. Enables authorization and the audit log on BrokerLogService.",
+        (
+            "File that lists the permitted callers of the broker's gRPC API (BrokerLogService), "
+            "one per line as `NAME ROLE CREDENTIAL`. Setting it turns on authorization and the "
+            "audit log for that API."
+        ),
     ),
     boolean(
         "aquifer.auth.enforce",
         True,
-        "If false, BrokerLogService audits unauthorized calls but serves them.",
+        (
+            "If false, the broker's gRPC API (BrokerLogService) serves unauthorized calls anyway, "
+            "and records them in the audit log."
+        ),
     ),
     string(
         "aquifer.remote.fetch.path",
         "direct",
-        "`direct` reads remote records from the storage service; `manager` reads them through the manager.",
+        (
+            "With `direct`, the broker reads remote records from the storage service. With "
+            "`manager`, it reads them through the manager."
+        ),
         validator=one_of("manager", "direct"),
     ),
     non_negative_int(
@@ -97,18 +125,27 @@ SUITE_DEFINITIONS: Final = (
     non_negative_int(
         "aquifer.remote.fetch.max.loop.delay.ms",
         2,
-        "Event loop delay above which remote reads are throttled in favour of local traffic; 0 disables this.",
+        (
+            "If the broker's event loop lags by more than this, the broker throttles remote reads "
+            "so that they do not slow down other requests. With 0, it never does."
+        ),
     ),
     define(
         "aquifer.response.max.bytes",
         ConfigType.LONG,
         536_870_912,
-        "Memory for responses in flight. When it is full, fetches return less and other large responses are refused.",
+        (
+            "Memory for responses that have not been sent yet. When it is used up, fetches return "
+            "fewer records, and other requests with large responses are refused."
+        ),
         validator=at_least(1_048_576),
     ),
     optional_string(
         "aquifer.telemetry.endpoint",
-        "OTLP endpoint for traces and metrics. If unset, none are sent.",
+        (
+            "URL of the OTLP collector to which the broker sends traces and metrics. If unset, "
+            "they are sent only if OpenTelemetry's standard `OTEL_*` variables ask for that."
+        ),
     ),
     string(
         "aquifer.log.format",

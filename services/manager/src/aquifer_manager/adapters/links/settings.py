@@ -1,4 +1,8 @@
-"""Compares the settings of the source's brokers and groups with this cluster's."""
+"""Compares the broker and group settings of a link's source cluster with those of this cluster.
+
+"Theirs" refers to the source, and "ours" and "here" to this cluster. The differences become items
+on the checklist for the link's promotion.
+"""
 
 from collections.abc import Collection, Mapping
 from typing import Any, Final
@@ -22,10 +26,10 @@ _PROTOCOLS: Final = "group.coordinator.rebalance.protocols"
 
 
 class Settings:
-    """The last comparison.
+    """Reads the settings of both clusters, and keeps the result of the last comparison.
 
     Attributes:
-        unchecked: What could not be compared, with the remedy.
+        unchecked: Describes each thing that could not be compared, with the remedy.
     """
 
     def __init__(self, context: LinkContext) -> None:
@@ -33,12 +37,18 @@ class Settings:
         self._context = context
         self._ours: list[Mapping[str, str]] = []
         self._theirs: list[dict[str, str]] = []
+        # The groups that have configs at the source, but have never run there.
         self._unborn: list[str] = []
+        # The linked topics to which an ACL here denies everyone to write.
         self._unwritable: set[str] = set()
+        # By group id, a description of each config whose value at the source is not set here.
         self._of_groups: dict[str, list[str]] = {}
 
     def items(self, topics: Collection[str], group_types: Mapping[str, str]) -> list[Item]:
-        """The open items for some topics, given the types of the groups that move with them by their ids."""
+        """Returns the open checklist items for promoting `topics`.
+
+        `group_types` maps the id of each group that moves with those topics to the group's type.
+        """
         return setting_items(
             stricter_settings(self._theirs, self._ours, set(group_types.values())),
             [
@@ -51,7 +61,10 @@ class Settings:
         )
 
     async def read_own(self) -> None:
-        """Reads the settings of this cluster's brokers. Call it before topics get their configs."""
+        """Reads the settings of this cluster's brokers, and notes which topic defaults they override.
+
+        Call it before the link decides the configs of its topics, which depend on those defaults.
+        """
         self._ours = [broker.values for broker in (await self._read()).brokers.values()]
         self._context.overridden.update(
             key for values in self._ours for key in FOREIGN_DEFAULTS if key in values
@@ -60,9 +73,15 @@ class Settings:
     async def compare(
         self, source: Source, group_types: Mapping[str, str], existing: Collection[str]
     ) -> None:
-        """Reads the source's side.
+        """Reads the source's broker and group settings, and records how they differ from this cluster's.
 
-        `group_types` is as in `items`, for all topics of the link, and `existing` has all groups.
+        Args:
+            source: The source cluster.
+            group_types: The type of each group that moves with any topic of the link, by group id.
+            existing: The ids of all groups that exist at the source.
+
+        Raises:
+            UnavailableError: `read_own` has found no broker in this cluster.
         """
         if not self._ours:
             raise UnavailableError("no broker is running here; start one")
@@ -73,7 +92,7 @@ class Settings:
                 source.broker_configs(broker_id, (*SOURCE_KEYS, _PROTOCOLS))
                 for broker_id in source.brokers
             )
-            # It needs the same right.
+            # Listing the configured groups needs the same permission as reading broker configs.
             if GROUPS not in context.link.skipped:
                 configured = await self._configured_groups(source, unchecked)
         except PermissionDeniedError as error:
@@ -106,9 +125,11 @@ class Settings:
         self.unchecked = unchecked
 
     async def _configured_groups(self, source: Source, unchecked: list[str]) -> list[str]:
-        """Returns the groups that may have configs.
+        """Returns the ids of the source's groups that may have configs.
 
-        Kafka 4.0 has such configs and cannot list them, so only named groups are found there.
+        Kafka 4.0 has group configs, but cannot list the groups that have them. For such a source,
+        this returns the groups that the link's pattern names literally, and adds a note to
+        `unchecked` if the pattern can match other groups too.
         """
         if (listed := await source.configured_groups()) is not None:
             return listed

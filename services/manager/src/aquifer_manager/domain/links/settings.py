@@ -17,9 +17,13 @@ def stricter_settings(
     ours: Collection[Mapping[str, str]],
     group_types: Collection[str],
 ) -> Iterator[str]:
-    """Describes the settings that any broker here has stricter than any there.
+    """Yields a description of each setting that is stricter on some broker here than on some broker of the source.
 
-    Those of a type of group count only if one moves.
+    Args:
+        theirs: The settings of each broker of the source.
+        ours: The settings of each broker of this cluster.
+        group_types: The types of the groups that move here. The `group.consumer.*` and
+            `group.share.*` settings are compared only if a group of that type moves.
     """
     for key in SOURCE_KEYS:
         kind = key.removeprefix("group.").partition(".")[0]
@@ -34,12 +38,16 @@ def stricter_settings(
 
 
 def _is_stricter(key: str, ours: str, theirs: str) -> bool:
+    """Whether our value is a tighter numeric limit than theirs, or lacks a choice that theirs allows."""
     if ours.isdecimal() and theirs.isdecimal():
         return int(ours) > int(theirs) if key in LOWER_LIMITS else int(ours) < int(theirs)
     return not _choices(theirs) <= _choices(ours)
 
 
 def _choices(value: str) -> set[str]:
-    """What a switch or a list allows. Kafka also takes the class name of an assignor."""
+    """Returns what a boolean or list value allows, as a set of lower-case words. `false` allows nothing.
+
+    An assignor's class name, which Kafka also accepts, is reduced to the assignor's short name.
+    """
     words = (word.strip().lower().rpartition(".")[2] for word in value.split(","))
     return {word.removesuffix("assignor") for word in words} - {"", "false"}

@@ -32,7 +32,7 @@ class _Loaded:
 
 @dataclass(slots=True)
 class _FileStates:
-    """The files of one load of the ring, with their state before it."""
+    """The files that one load of the ring has read, and their fingerprint from just before it read them."""
 
     files: tuple[Path, ...] = ()
     seen: _Fingerprint = ()
@@ -73,10 +73,11 @@ class FileKeyRing:
         return WrappedKey(key_id=ring.active, algorithm=key.algorithm, data=data)
 
     async def unwrap(self, wrapped: WrappedKey) -> bytes:
-        """Unwrap a data key.
+        """Decrypts a data key with the ring's key that has the id in `wrapped`.
 
         Raises:
-            PreconditionError: the key is missing, is public only, or is the wrong key.
+            PreconditionError: The ring lacks that key, has only its public half, or has a different
+                key under that id.
         """
         ring = await self._ring()
         key = ring.keys.get(wrapped.key_id)
@@ -109,6 +110,7 @@ class FileKeyRing:
         """No-op."""
 
     async def _ring(self) -> _Loaded:
+        """Returns the current ring. Loads it on first use, and again whenever one of its files has changed."""
         async with self._lock:
             loaded = self._loaded
             if loaded is None:
@@ -118,6 +120,7 @@ class FileKeyRing:
             return loaded
 
     async def _reload(self, loaded: _Loaded) -> _Loaded:
+        """Returns the newly loaded ring, or `loaded` if the new one is invalid. A repeated error is logged once."""
         try:
             return await self._load()
         except InvalidConfigurationError as error:
@@ -127,6 +130,11 @@ class FileKeyRing:
             return loaded
 
     async def _load(self) -> _Loaded:
+        """Reads the ring from its files.
+
+        It records the files' states even if the ring is invalid, so that the next change to them is
+        noticed.
+        """
         states = _FileStates()
         try:
             loaded = await asyncio.to_thread(self._read_files, states)
@@ -139,6 +147,7 @@ class FileKeyRing:
         return loaded
 
     def _read_files(self, states: _FileStates) -> _Loaded:
+        """Reads the ring's JSON file and every key file that it names, and adds each file to `states`."""
         states.watch(self._path)
         active, names = _parse(self._read(self._path, states, str(self._path)), self._path)
         files = {key_id: self._path.parent / name for key_id, name in names.items()}
@@ -152,6 +161,11 @@ class FileKeyRing:
         return _Loaded(active=active, keys=keys)
 
     def _read(self, path: Path, states: _FileStates, given: str) -> bytes:
+        """Returns a file's content. After a failure, `states` is set so that the next use reloads the ring.
+
+        `given` is the file's name as the user wrote it. The error omits that name if it looks like
+        a key that was pasted in place of a file name.
+        """
         try:
             return path.read_bytes()
         except OSError as error:
@@ -186,6 +200,7 @@ def _parse(content: bytes, path: Path) -> tuple[str, dict[str, str]]:
 
 
 def _fingerprint(files: tuple[Path, ...]) -> _Fingerprint:
+    """Returns a value that changes whenever one of the files changes. Files that `stat` fails on are left out."""
     states = []
     for file in files:
         try:

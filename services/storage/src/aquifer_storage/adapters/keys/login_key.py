@@ -1,4 +1,4 @@
-"""A key for the logins of links, which encrypts no record."""
+"""The key that protects the credentials with which links log in to their sources. It encrypts no records."""
 
 import asyncio
 import base64
@@ -22,9 +22,10 @@ KEY_ID: Final = "(login key)"
 
 
 class LoginKey:
-    """Implements `KeyWrapper` with one key file, which it reads on each use.
+    """Implements `KeyWrapper` with a single key file, which it reads on each use.
 
-    A key ring, if there is one, wraps instead.
+    If a key ring is configured, the ring wraps new data keys instead. The file then only unwraps
+    the data keys that it wrapped earlier.
     """
 
     def __init__(self, path: Path, ring: KeyWrapper | None) -> None:
@@ -38,7 +39,11 @@ class LoginKey:
         return WrappedKey(key_id=KEY_ID, algorithm=key.algorithm, data=key.wrap(data_key))
 
     async def unwrap(self, wrapped: WrappedKey) -> bytes:
-        """Raises `PreconditionError` if the key is missing, or is another one."""
+        """Decrypts a data key with the login key, or with the key ring if the ring wrapped it.
+
+        Raises:
+            PreconditionError: The key that wrapped it is missing, or has been replaced by another.
+        """
         if wrapped.key_id != KEY_ID:
             return await require_ring(self._ring, wrapped, "the login").unwrap(wrapped)
         key = await asyncio.to_thread(self._read, may_create=False)
@@ -49,6 +54,7 @@ class LoginKey:
         return data_key
 
     def _read(self, *, may_create: bool) -> WrappingKey:
+        """Reads the key file. With `may_create`, a missing file is first created with a random key."""
         shown = quotable(str(self._path))
         try:
             if may_create and not exists(self._path):
@@ -61,7 +67,7 @@ class LoginKey:
             ) from None
 
     def _create(self) -> None:
-        """Of several workers that create the key at once, the first wins."""
+        """Creates the key file atomically. If several workers do so at once, the first one's key is kept."""
         with tempfile.NamedTemporaryFile(dir=self._path.parent) as file:
             file.write(base64.b64encode(secrets.token_bytes(DATA_KEY_BYTES)) + b"\n")
             file.flush()

@@ -27,10 +27,11 @@ _AES_BYTES: Final = 32
 
 
 class WrappingKey(ABC):
-    """Wraps and unwraps data keys.
+    """A key-encryption key, which wraps (encrypts) and unwraps data keys.
 
     Attributes:
-        fingerprint: Tells it from other keys, and reveals nothing of it. Both halves of a pair have the same.
+        fingerprint: Identifies the key without revealing anything about it. The public and the
+            private key of a pair have the same fingerprint.
     """
 
     algorithm: str
@@ -87,10 +88,12 @@ class AesWrappingKey(WrappingKey):
 
 
 def parse_wrapping_key(content: bytes, where: str) -> WrappingKey:
-    """Parse a key: PEM of an RSA private or public key, or 32 bytes in base64 for AES.
+    """Parses a key file: an RSA private or public key in PEM, or an AES key of 32 bytes in base64.
+
+    `where` names the key in error messages.
 
     Raises:
-        InvalidConfigurationError: it is neither; the message never includes the key.
+        InvalidConfigurationError: The content has neither form. The message never includes the key.
     """
     try:
         content = "\n".join(map(str.strip, decode_edited_text(content).split("\n"))).encode()
@@ -112,6 +115,7 @@ def parse_wrapping_key(content: bytes, where: str) -> WrappingKey:
 
 
 def _parse_pem(content: bytes, where: str) -> RSAPublicKey | RSAPrivateKey:
+    """Parses an RSA key, and refuses one that is too short or is protected by a passphrase."""
     try:
         is_private = _PRIVATE in content
         key = load_pem_private_key(content, None) if is_private else load_pem_public_key(content)

@@ -5,9 +5,12 @@ from typing import Final
 from aquifer_rpc.telemetry.semconv import Attribute, counter, histogram, up_down_counter
 
 POOL_NAME: Final = Attribute(
-    key="db.client.connection.pool.name", doc="The pool, as host:port/database."
+    key="db.client.connection.pool.name",
+    doc="Name of the connection pool, in the form `host:port/database`.",
 )
-CONNECTION_STATE: Final = Attribute(key="db.client.connection.state", doc="`used` or `idle`.")
+CONNECTION_STATE: Final = Attribute(
+    key="db.client.connection.state", doc="State of a database connection: `used` or `idle`."
+)
 
 CONNECTION_COUNT: Final = up_down_counter(
     name="db.client.connection.count",
@@ -18,7 +21,7 @@ CONNECTION_COUNT: Final = up_down_counter(
 CONNECTION_MAX: Final = up_down_counter(
     name="db.client.connection.max",
     unit="{connection}",
-    doc="Maximum size of the pool.",
+    doc="Maximum number of connections in the pool.",
     attributes=(POOL_NAME,),
 )
 PENDING_REQUESTS: Final = up_down_counter(
@@ -36,19 +39,24 @@ TIMEOUTS: Final = counter(
 CREATE_TIME: Final = histogram(
     name="db.client.connection.create_time",
     unit="s",
-    doc="Time to open a connection; the count is the number of connections opened.",
+    doc=(
+        "Time taken to open a database connection. The histogram's count is the number of "
+        "connections opened."
+    ),
     attributes=(POOL_NAME,),
 )
 WAIT_TIME: Final = histogram(
     name="db.client.connection.wait_time",
     unit="s",
-    doc="Time to get a connection from the pool, including opening and validation.",
+    doc=(
+        "Time taken to get a connection from the pool, including the time to open and validate it."
+    ),
     attributes=(POOL_NAME,),
 )
 USE_TIME: Final = histogram(
     name="db.client.connection.use_time",
     unit="s",
-    doc="Time a connection is checked out of the pool.",
+    doc="Time from taking a connection out of the pool to returning it.",
     attributes=(POOL_NAME,),
 )
 INVALIDATIONS: Final = counter(
