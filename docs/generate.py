@@ -27,8 +27,9 @@ def findings_page() -> str:
     head = (
         "# Findings\n"
         "\n"
-        "`aquifer status`, its JSON field `findings`, the console and `aquifer.health.findings` "
-        "use these codes. An error makes the command fail. "
+        "These codes appear in `aquifer status` and its JSON field `findings`, in the web console, "
+        "and in the metric `aquifer.health.findings`. A finding with the severity `error` makes "
+        "`aquifer status` fail. "
         "[Failures](../operate/failures.md#symptoms-and-findings) has the remedies.\n"
         "\n"
         "| code | severity | meaning |\n"
@@ -48,9 +49,10 @@ def kafka_faults_page() -> str:
     head = (
         "# Faults of Apache Kafka\n"
         "\n"
-        "`aquifer status` and `aquifer kafka check` report these as `kafka_fault`. The plugin "
-        "prevents the shielded ones. That needs Aquifer's metadata manager, unless the table "
-        "names the storage manager.\n"
+        "`aquifer status` and `aquifer kafka check` report these faults as the finding "
+        "`kafka_fault`. A fault is *shielded* if Aquifer's plugin prevents it. For that, the broker "
+        "must use Aquifer's RemoteLogMetadataManager, or only its RemoteStorageManager where the "
+        "table says so.\n"
         "\n"
     )
     rows = (
@@ -77,7 +79,11 @@ def errors_page() -> str:
         for comment, name, number in entries
         if number != "0"
     ]
-    head = "# Error reasons\n\nSent as `google.rpc.ErrorInfo.reason` in the domain `aquifer`.\n\n"
+    head = (
+        "# Error reasons\n\n"
+        "A failed RPC carries one of these reasons in `google.rpc.ErrorInfo.reason`, with the domain "
+        "`aquifer`. The error details are the keys of `ErrorInfo.metadata`.\n\n"
+    )
     return MARK + head + "| reason | meaning and remedy |\n|---|---|\n" + "\n".join(lines) + "\n"
 
 
@@ -92,7 +98,8 @@ def why_page() -> str:
     ]
     head = (
         "# Reasons given by `aquifer why`\n\n"
-        "Why a segment is still local, not yet deleted, or unreadable (`Explanation.reason`).\n\n"
+        "`aquifer why` gives one of these reasons (`Explanation.reason`) for why a segment is still "
+        "local, has not been deleted or rewritten, or cannot be read.\n\n"
     )
     return MARK + head + "| reason | meaning and remedy |\n|---|---|\n" + "\n".join(lines) + "\n"
 

@@ -25,55 +25,75 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_UNSPECIFIED: _ErrorReason.ValueType  # 0
     """Never sent."""
     ERROR_REASON_SEGMENT_NOT_FOUND: _ErrorReason.ValueType  # 1
-    """The segment is unknown or its objects are gone. Metadata: `segmentId`. Do not retry."""
+    """The segment is unknown, or its objects are no longer in the store. Error details: `segmentId`. Do not retry."""
     ERROR_REASON_INDEX_NOT_FOUND: _ErrorReason.ValueType  # 2
-    """The segment exists but has no such index. Metadata: `segmentId`, `indexType`. Do not retry."""
+    """The segment exists, but has no index of the requested type. Error details: `segmentId`, `indexType`. Do not
+    retry.
+    """
     ERROR_REASON_NO_SEGMENT_FOR_OFFSET: _ErrorReason.ValueType  # 3
-    """No finished segment holds the offset. Metadata: `offset`. Look up again through metadata."""
+    """No completely copied segment holds the offset. Error details: `offset`. Look the offset up again in the metadata
+    service.
+    """
     ERROR_REASON_PARTITION_NOT_FOUND: _ErrorReason.ValueType  # 4
-    """The partition is unknown or its remote deletion has finished. Metadata: `topicIdPartition`."""
+    """The partition is unknown, or all of its remote data has been deleted. Error details: `topicIdPartition`."""
     ERROR_REASON_TOPIC_NOT_FOUND: _ErrorReason.ValueType  # 5
-    """The topic does not exist. Metadata: `topic`."""
+    """The topic does not exist. Error details: `topic`."""
     ERROR_REASON_BROKER_NOT_FOUND: _ErrorReason.ValueType  # 6
-    """The broker is not registered, or its lease has expired. Register again. Metadata: `brokerId`."""
+    """The broker is not registered, or its lease has expired. Register again. Error details: `brokerId`."""
     ERROR_REASON_GROUP_NOT_FOUND: _ErrorReason.ValueType  # 7
-    """The consumer group does not exist. Metadata: `groupId`."""
+    """The consumer group does not exist. Error details: `groupId`."""
     ERROR_REASON_INVALID_REQUEST: _ErrorReason.ValueType  # 8
-    """A field is missing or malformed; the message names it. Do not retry."""
+    """A field of the request is missing or malformed. The error message names the field. Do not retry."""
     ERROR_REASON_INVALID_SEGMENT: _ErrorReason.ValueType  # 9
-    """Segment metadata breaks an invariant; the message names it. Do not retry."""
+    """The segment's metadata breaks an invariant, which the error message names. Do not retry."""
     ERROR_REASON_INVALID_OFFSET_RANGE: _ErrorReason.ValueType  # 10
     """A range ends before its start, or has a negative bound. Do not retry."""
     ERROR_REASON_INVALID_CONFIGURATION: _ErrorReason.ValueType  # 11
-    """A configuration key or value is invalid. Metadata: `key`. Do not retry."""
+    """A configuration key or value is invalid. Error details: `key`. Do not retry."""
     ERROR_REASON_INVALID_TOPIC: _ErrorReason.ValueType  # 12
-    """The topic name is not legal in Kafka. Metadata: `topic`. Do not retry."""
+    """The topic name is not legal in Kafka. Error details: `topic`. Do not retry."""
     ERROR_REASON_INVALID_PARTITIONS: _ErrorReason.ValueType  # 13
-    """The number of partitions is invalid. Metadata: `topic`. Do not retry."""
+    """The number of partitions is invalid. Error details: `topic`. Do not retry."""
     ERROR_REASON_INVALID_REPLICATION_FACTOR: _ErrorReason.ValueType  # 14
-    """The replication factor is invalid or exceeds the number of live brokers. Metadata: `topic`."""
+    """The replication factor is invalid or exceeds the number of live brokers. Error details: `topic`."""
     ERROR_REASON_TOPIC_ALREADY_EXISTS: _ErrorReason.ValueType  # 15
-    """A topic of this name exists. Metadata: `topic`, `topicId`. Do not retry."""
+    """A topic of this name exists. Error details: `topic`, `topicId`. Do not retry."""
     ERROR_REASON_POSITION_PAST_END: _ErrorReason.ValueType  # 16
-    """A byte position past the end of the segment. Metadata: `position`, `sizeBytes`. Do not retry."""
+    """The requested byte position is past the end of the segment. Error details: `position`, `sizeBytes`. Do not
+    retry.
+    """
     ERROR_REASON_OFFSET_OUT_OF_RANGE: _ErrorReason.ValueType  # 17
-    """The offset is not in the requested tier. Metadata: `offset`. Do not retry."""
+    """The offset is outside the part of the log, local or remote, that was queried. Error details: `offset`. Do not
+    retry.
+    """
     ERROR_REASON_INVALID_SEGMENT_TRANSITION: _ErrorReason.ValueType  # 18
-    """The segment's state machine forbids the change. Metadata: `from`, `to`, `segmentId`."""
+    """The segment cannot change from its current state to the requested one. Error details: `from`, `to`, `segmentId`."""
     ERROR_REASON_INVALID_PARTITION_TRANSITION: _ErrorReason.ValueType  # 19
-    """The partition deletion's state machine forbids the change. Metadata: `from`, `to`."""
+    """The deletion of a partition cannot change from its current state to the requested one. Error details: `from`,
+    `to`.
+    """
     ERROR_REASON_STALE_LEADER_EPOCH: _ErrorReason.ValueType  # 20
-    """A higher leader epoch has been seen. Metadata: `given`, `current`. Refresh leadership."""
+    """The service has seen a higher leader epoch than the request has. Error details: `given`, `current`. Look up the
+    partition's current leader.
+    """
     ERROR_REASON_STALE_BROKER_EPOCH: _ErrorReason.ValueType  # 21
-    """Another incarnation of the broker has registered. Metadata: `brokerId`. Stop or register again."""
+    """Another process has registered with the same broker id. Error details: `brokerId`. Stop this broker, or register
+    it again.
+    """
     ERROR_REASON_NOT_LEADER: _ErrorReason.ValueType  # 22
-    """The broker does not lead the partition. Metadata: `topicIdPartition`. Refresh leadership."""
+    """The broker does not lead the partition. Error details: `topicIdPartition`. Look up the partition's current
+    leader.
+    """
     ERROR_REASON_OFFSET_CONSTRAINT: _ErrorReason.ValueType  # 23
-    """The operation would break an offset constraint; the message has the offsets. Retry later."""
+    """The operation would make the partition's offsets inconsistent with each other. The error message gives the
+    offsets. Retry later.
+    """
     ERROR_REASON_SCHEMA_MISMATCH: _ErrorReason.ValueType  # 24
-    """The database schema is older or newer than this service. Metadata: `found`, `expected`. Migrate; if its tables are gone, rebuild it."""
+    """The database schema is older or newer than this service supports. Error details: `found`, `expected`. Migrate
+    the schema, or rebuild the database if its tables are gone.
+    """
     ERROR_REASON_CONCURRENT_UPDATE: _ErrorReason.ValueType  # 25
-    """A concurrent update conflicted with this one. Read again, then retry."""
+    """A concurrent update conflicted with this one. Read the current state again, and then retry."""
     ERROR_REASON_COPY_QUOTA: _ErrorReason.ValueType  # 26
     """The copy quota is exhausted. Retry after the delay in `RetryInfo`."""
     ERROR_REASON_FETCH_QUOTA: _ErrorReason.ValueType  # 27
@@ -81,7 +101,7 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_READER_QUEUE_FULL: _ErrorReason.ValueType  # 28
     """Too many reads are waiting (`remote.log.reader.max.pending.tasks`). Retry after the delay in `RetryInfo`."""
     ERROR_REASON_NOT_READY: _ErrorReason.ValueType  # 29
-    """The process is starting or draining. Retry after the delay in `RetryInfo`."""
+    """The process is starting or shutting down. Retry after the delay in `RetryInfo`."""
     ERROR_REASON_OBJECT_STORE_UNAVAILABLE: _ErrorReason.ValueType  # 30
     """The object store is unavailable or throttling. Retry after the delay in `RetryInfo`."""
     ERROR_REASON_DATABASE_UNAVAILABLE: _ErrorReason.ValueType  # 31
@@ -89,34 +109,45 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_PEER_UNAVAILABLE: _ErrorReason.ValueType  # 32
     """Another service or a broker is unavailable. Retry after the delay in `RetryInfo`."""
     ERROR_REASON_DEADLINE_EXCEEDED: _ErrorReason.ValueType  # 33
-    """The deadline expired; the message names the operation. It may still have taken effect."""
+    """The deadline expired during the operation that the error message names. That operation may still have taken
+    effect.
+    """
     ERROR_REASON_CHECKSUM_MISMATCH: _ErrorReason.ValueType  # 34
-    """Stored or received bytes do not match their checksum. Metadata: `segmentId`, `chunk`, `position`."""
+    """Stored or received bytes do not match their checksum. Error details: `segmentId`, `chunk`, `position`."""
     ERROR_REASON_CORRUPT_RECORD: _ErrorReason.ValueType  # 35
-    """A record batch is malformed or fails its CRC. Metadata: `position`. Do not retry."""
+    """A record batch is malformed or fails its CRC. Error details: `position`. Do not retry."""
     ERROR_REASON_CORRUPT_INDEX: _ErrorReason.ValueType  # 36
-    """An index, checkpoint or snapshot is malformed. Metadata: `segmentId`, `indexType`. Do not retry."""
+    """An index, checkpoint or snapshot is malformed. Error details: `segmentId`, `indexType`. Do not retry."""
     ERROR_REASON_UNAUTHENTICATED: _ErrorReason.ValueType  # 37
     """The caller has no valid credentials."""
     ERROR_REASON_PERMISSION_DENIED: _ErrorReason.ValueType  # 38
     """The caller is not authorized for this operation."""
     ERROR_REASON_INTERNAL: _ErrorReason.ValueType  # 39
-    """Unexpected error; details are in the server's log. Metadata: `requestId`. Report it."""
+    """An unexpected error occurred, and the server's log describes it. Error details: `requestId`. Report it as a bug."""
     ERROR_REASON_ENCRYPTION_KEY_UNAVAILABLE: _ErrorReason.ValueType  # 40
-    """The key that wrapped a segment's data key is missing or wrong. Metadata: `keyId`. Restore it to the key ring."""
+    """The key-encryption key that protects the segment is missing from the key ring, or has been replaced by a
+    different key. Error details: `keyId`. Put the original key back into the key ring.
+    """
     ERROR_REASON_STORE_MISMATCH: _ErrorReason.ValueType  # 41
-    """Storage is configured with another bucket or prefix than the one metadata describes. Correct its settings."""
+    """The storage service is configured with a different bucket or key prefix than the one that the database
+    describes. Correct the storage service's settings.
+    """
     ERROR_REASON_DATABASE_OUTDATED: _ErrorReason.ValueType  # 42
-    """The database has lost commits, or is not the one that the caller has used. Run `aquifer metadata rebuild`."""
+    """The database has lost commits, or is not the database that the caller used before. Run `aquifer metadata
+    rebuild`.
+    """
     ERROR_REASON_CLUSTER_MISMATCH: _ErrorReason.ValueType  # 43
-    """The caller serves another cluster than this service, or another database of it, as in a rehearsal. Correct the address."""
+    """The caller and the service belong to different clusters, or use different databases of one cluster, as in a
+    rehearsal of a recovery. Correct the service's address in the caller's settings.
+    """
     ERROR_REASON_LINK_NOT_FOUND: _ErrorReason.ValueType  # 44
     """The link does not exist."""
     ERROR_REASON_LINK_ALREADY_EXISTS: _ErrorReason.ValueType  # 45
-    """A link with this name has another definition."""
+    """A link with this name already exists, with a different definition."""
     ERROR_REASON_CHANGE_NOT_IN_BUCKET: _ErrorReason.ValueType  # 46
-    """The change is in effect, but the bucket does not have it yet, so a rebuild would undo it. Repair the store or the storage service.
-    Metadata: `wantedSequence` and `storedSequence`, the numbers of the cluster manifest that it needs and of the last one stored.
+    """The change has taken effect, but is not yet saved in the bucket, so a rebuild of the database would undo it.
+    Repair the store or the storage service. Error details: `wantedSequence` is the number of the cluster manifest
+    that the change needs, and `storedSequence` is the number of the last manifest stored.
     """
 
 class ErrorReason(_ErrorReason, metaclass=_ErrorReasonEnumTypeWrapper):
@@ -127,55 +158,75 @@ class ErrorReason(_ErrorReason, metaclass=_ErrorReasonEnumTypeWrapper):
 ERROR_REASON_UNSPECIFIED: ErrorReason.ValueType  # 0
 """Never sent."""
 ERROR_REASON_SEGMENT_NOT_FOUND: ErrorReason.ValueType  # 1
-"""The segment is unknown or its objects are gone. Metadata: `segmentId`. Do not retry."""
+"""The segment is unknown, or its objects are no longer in the store. Error details: `segmentId`. Do not retry."""
 ERROR_REASON_INDEX_NOT_FOUND: ErrorReason.ValueType  # 2
-"""The segment exists but has no such index. Metadata: `segmentId`, `indexType`. Do not retry."""
+"""The segment exists, but has no index of the requested type. Error details: `segmentId`, `indexType`. Do not
+retry.
+"""
 ERROR_REASON_NO_SEGMENT_FOR_OFFSET: ErrorReason.ValueType  # 3
-"""No finished segment holds the offset. Metadata: `offset`. Look up again through metadata."""
+"""No completely copied segment holds the offset. Error details: `offset`. Look the offset up again in the metadata
+service.
+"""
 ERROR_REASON_PARTITION_NOT_FOUND: ErrorReason.ValueType  # 4
-"""The partition is unknown or its remote deletion has finished. Metadata: `topicIdPartition`."""
+"""The partition is unknown, or all of its remote data has been deleted. Error details: `topicIdPartition`."""
 ERROR_REASON_TOPIC_NOT_FOUND: ErrorReason.ValueType  # 5
-"""The topic does not exist. Metadata: `topic`."""
+"""The topic does not exist. Error details: `topic`."""
 ERROR_REASON_BROKER_NOT_FOUND: ErrorReason.ValueType  # 6
-"""The broker is not registered, or its lease has expired. Register again. Metadata: `brokerId`."""
+"""The broker is not registered, or its lease has expired. Register again. Error details: `brokerId`."""
 ERROR_REASON_GROUP_NOT_FOUND: ErrorReason.ValueType  # 7
-"""The consumer group does not exist. Metadata: `groupId`."""
+"""The consumer group does not exist. Error details: `groupId`."""
 ERROR_REASON_INVALID_REQUEST: ErrorReason.ValueType  # 8
-"""A field is missing or malformed; the message names it. Do not retry."""
+"""A field of the request is missing or malformed. The error message names the field. Do not retry."""
 ERROR_REASON_INVALID_SEGMENT: ErrorReason.ValueType  # 9
-"""Segment metadata breaks an invariant; the message names it. Do not retry."""
+"""The segment's metadata breaks an invariant, which the error message names. Do not retry."""
 ERROR_REASON_INVALID_OFFSET_RANGE: ErrorReason.ValueType  # 10
 """A range ends before its start, or has a negative bound. Do not retry."""
 ERROR_REASON_INVALID_CONFIGURATION: ErrorReason.ValueType  # 11
-"""A configuration key or value is invalid. Metadata: `key`. Do not retry."""
+"""A configuration key or value is invalid. Error details: `key`. Do not retry."""
 ERROR_REASON_INVALID_TOPIC: ErrorReason.ValueType  # 12
-"""The topic name is not legal in Kafka. Metadata: `topic`. Do not retry."""
+"""The topic name is not legal in Kafka. Error details: `topic`. Do not retry."""
 ERROR_REASON_INVALID_PARTITIONS: ErrorReason.ValueType  # 13
-"""The number of partitions is invalid. Metadata: `topic`. Do not retry."""
+"""The number of partitions is invalid. Error details: `topic`. Do not retry."""
 ERROR_REASON_INVALID_REPLICATION_FACTOR: ErrorReason.ValueType  # 14
-"""The replication factor is invalid or exceeds the number of live brokers. Metadata: `topic`."""
+"""The replication factor is invalid or exceeds the number of live brokers. Error details: `topic`."""
 ERROR_REASON_TOPIC_ALREADY_EXISTS: ErrorReason.ValueType  # 15
-"""A topic of this name exists. Metadata: `topic`, `topicId`. Do not retry."""
+"""A topic of this name exists. Error details: `topic`, `topicId`. Do not retry."""
 ERROR_REASON_POSITION_PAST_END: ErrorReason.ValueType  # 16
-"""A byte position past the end of the segment. Metadata: `position`, `sizeBytes`. Do not retry."""
+"""The requested byte position is past the end of the segment. Error details: `position`, `sizeBytes`. Do not
+retry.
+"""
 ERROR_REASON_OFFSET_OUT_OF_RANGE: ErrorReason.ValueType  # 17
-"""The offset is not in the requested tier. Metadata: `offset`. Do not retry."""
+"""The offset is outside the part of the log, local or remote, that was queried. Error details: `offset`. Do not
+retry.
+"""
 ERROR_REASON_INVALID_SEGMENT_TRANSITION: ErrorReason.ValueType  # 18
-"""The segment's state machine forbids the change. Metadata: `from`, `to`, `segmentId`."""
+"""The segment cannot change from its current state to the requested one. Error details: `from`, `to`, `segmentId`."""
 ERROR_REASON_INVALID_PARTITION_TRANSITION: ErrorReason.ValueType  # 19
-"""The partition deletion's state machine forbids the change. Metadata: `from`, `to`."""
+"""The deletion of a partition cannot change from its current state to the requested one. Error details: `from`,
+`to`.
+"""
 ERROR_REASON_STALE_LEADER_EPOCH: ErrorReason.ValueType  # 20
-"""A higher leader epoch has been seen. Metadata: `given`, `current`. Refresh leadership."""
+"""The service has seen a higher leader epoch than the request has. Error details: `given`, `current`. Look up the
+partition's current leader.
+"""
 ERROR_REASON_STALE_BROKER_EPOCH: ErrorReason.ValueType  # 21
-"""Another incarnation of the broker has registered. Metadata: `brokerId`. Stop or register again."""
+"""Another process has registered with the same broker id. Error details: `brokerId`. Stop this broker, or register
+it again.
+"""
 ERROR_REASON_NOT_LEADER: ErrorReason.ValueType  # 22
-"""The broker does not lead the partition. Metadata: `topicIdPartition`. Refresh leadership."""
+"""The broker does not lead the partition. Error details: `topicIdPartition`. Look up the partition's current
+leader.
+"""
 ERROR_REASON_OFFSET_CONSTRAINT: ErrorReason.ValueType  # 23
-"""The operation would break an offset constraint; the message has the offsets. Retry later."""
+"""The operation would make the partition's offsets inconsistent with each other. The error message gives the
+offsets. Retry later.
+"""
 ERROR_REASON_SCHEMA_MISMATCH: ErrorReason.ValueType  # 24
-"""The database schema is older or newer than this service. Metadata: `found`, `expected`. Migrate; if its tables are gone, rebuild it."""
+"""The database schema is older or newer than this service supports. Error details: `found`, `expected`. Migrate
+the schema, or rebuild the database if its tables are gone.
+"""
 ERROR_REASON_CONCURRENT_UPDATE: ErrorReason.ValueType  # 25
-"""A concurrent update conflicted with this one. Read again, then retry."""
+"""A concurrent update conflicted with this one. Read the current state again, and then retry."""
 ERROR_REASON_COPY_QUOTA: ErrorReason.ValueType  # 26
 """The copy quota is exhausted. Retry after the delay in `RetryInfo`."""
 ERROR_REASON_FETCH_QUOTA: ErrorReason.ValueType  # 27
@@ -183,7 +234,7 @@ ERROR_REASON_FETCH_QUOTA: ErrorReason.ValueType  # 27
 ERROR_REASON_READER_QUEUE_FULL: ErrorReason.ValueType  # 28
 """Too many reads are waiting (`remote.log.reader.max.pending.tasks`). Retry after the delay in `RetryInfo`."""
 ERROR_REASON_NOT_READY: ErrorReason.ValueType  # 29
-"""The process is starting or draining. Retry after the delay in `RetryInfo`."""
+"""The process is starting or shutting down. Retry after the delay in `RetryInfo`."""
 ERROR_REASON_OBJECT_STORE_UNAVAILABLE: ErrorReason.ValueType  # 30
 """The object store is unavailable or throttling. Retry after the delay in `RetryInfo`."""
 ERROR_REASON_DATABASE_UNAVAILABLE: ErrorReason.ValueType  # 31
@@ -191,33 +242,44 @@ ERROR_REASON_DATABASE_UNAVAILABLE: ErrorReason.ValueType  # 31
 ERROR_REASON_PEER_UNAVAILABLE: ErrorReason.ValueType  # 32
 """Another service or a broker is unavailable. Retry after the delay in `RetryInfo`."""
 ERROR_REASON_DEADLINE_EXCEEDED: ErrorReason.ValueType  # 33
-"""The deadline expired; the message names the operation. It may still have taken effect."""
+"""The deadline expired during the operation that the error message names. That operation may still have taken
+effect.
+"""
 ERROR_REASON_CHECKSUM_MISMATCH: ErrorReason.ValueType  # 34
-"""Stored or received bytes do not match their checksum. Metadata: `segmentId`, `chunk`, `position`."""
+"""Stored or received bytes do not match their checksum. Error details: `segmentId`, `chunk`, `position`."""
 ERROR_REASON_CORRUPT_RECORD: ErrorReason.ValueType  # 35
-"""A record batch is malformed or fails its CRC. Metadata: `position`. Do not retry."""
+"""A record batch is malformed or fails its CRC. Error details: `position`. Do not retry."""
 ERROR_REASON_CORRUPT_INDEX: ErrorReason.ValueType  # 36
-"""An index, checkpoint or snapshot is malformed. Metadata: `segmentId`, `indexType`. Do not retry."""
+"""An index, checkpoint or snapshot is malformed. Error details: `segmentId`, `indexType`. Do not retry."""
 ERROR_REASON_UNAUTHENTICATED: ErrorReason.ValueType  # 37
 """The caller has no valid credentials."""
 ERROR_REASON_PERMISSION_DENIED: ErrorReason.ValueType  # 38
 """The caller is not authorized for this operation."""
 ERROR_REASON_INTERNAL: ErrorReason.ValueType  # 39
-"""Unexpected error; details are in the server's log. Metadata: `requestId`. Report it."""
+"""An unexpected error occurred, and the server's log describes it. Error details: `requestId`. Report it as a bug."""
 ERROR_REASON_ENCRYPTION_KEY_UNAVAILABLE: ErrorReason.ValueType  # 40
-"""The key that wrapped a segment's data key is missing or wrong. Metadata: `keyId`. Restore it to the key ring."""
+"""The key-encryption key that protects the segment is missing from the key ring, or has been replaced by a
+different key. Error details: `keyId`. Put the original key back into the key ring.
+"""
 ERROR_REASON_STORE_MISMATCH: ErrorReason.ValueType  # 41
-"""Storage is configured with another bucket or prefix than the one metadata describes. Correct its settings."""
+"""The storage service is configured with a different bucket or key prefix than the one that the database
+describes. Correct the storage service's settings.
+"""
 ERROR_REASON_DATABASE_OUTDATED: ErrorReason.ValueType  # 42
-"""The database has lost commits, or is not the one that the caller has used. Run `aquifer metadata rebuild`."""
+"""The database has lost commits, or is not the database that the caller used before. Run `aquifer metadata
+rebuild`.
+"""
 ERROR_REASON_CLUSTER_MISMATCH: ErrorReason.ValueType  # 43
-"""The caller serves another cluster than this service, or another database of it, as in a rehearsal. Correct the address."""
+"""The caller and the service belong to different clusters, or use different databases of one cluster, as in a
+rehearsal of a recovery. Correct the service's address in the caller's settings.
+"""
 ERROR_REASON_LINK_NOT_FOUND: ErrorReason.ValueType  # 44
 """The link does not exist."""
 ERROR_REASON_LINK_ALREADY_EXISTS: ErrorReason.ValueType  # 45
-"""A link with this name has another definition."""
+"""A link with this name already exists, with a different definition."""
 ERROR_REASON_CHANGE_NOT_IN_BUCKET: ErrorReason.ValueType  # 46
-"""The change is in effect, but the bucket does not have it yet, so a rebuild would undo it. Repair the store or the storage service.
-Metadata: `wantedSequence` and `storedSequence`, the numbers of the cluster manifest that it needs and of the last one stored.
+"""The change has taken effect, but is not yet saved in the bucket, so a rebuild of the database would undo it.
+Repair the store or the storage service. Error details: `wantedSequence` is the number of the cluster manifest
+that the change needs, and `storedSequence` is the number of the last manifest stored.
 """
 Global___ErrorReason: _TypeAlias = ErrorReason  # noqa: Y015

@@ -105,7 +105,7 @@ class _WhyReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyReason.V
     WHY_REASON_TIERING_DISABLED: _WhyReason.ValueType  # 1
     """The topic is not tiered; set `remote.storage.enable=true`."""
     WHY_REASON_COPY_DISABLED: _WhyReason.ValueType  # 2
-    """The topic is tiered and `remote.log.copy.disable=true` keeps it from being copied."""
+    """The topic is tiered, but `remote.log.copy.disable=true` keeps its segments from being copied."""
     WHY_REASON_ACTIVE_SEGMENT: _WhyReason.ValueType  # 3
     """The segment is active, and only rolled segments are copied. See `segment.bytes` and `segment.ms`."""
     WHY_REASON_NOT_STABLE: _WhyReason.ValueType  # 4
@@ -113,53 +113,69 @@ class _WhyReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyReason.V
     WHY_REASON_BELOW_LOG_START: _WhyReason.ValueType  # 5
     """The segment is below the log start offset. The broker's next retention check deletes it."""
     WHY_REASON_PAUSED: _WhyReason.ValueType  # 6
-    """An operator paused the partition or topic. Run `aquifer partitions resume`. If only expiration is paused, `aquifer status` has the cause."""
+    """An operator paused tiering for the partition or topic. Run `aquifer partitions resume`. If segments are still
+    copied but none expire, `aquifer status` shows why expiration is paused.
+    """
     WHY_REASON_COPYING: _WhyReason.ValueType  # 7
     """The segment is being uploaded."""
     WHY_REASON_WAITING_FOR_COPY_SLOT: _WhyReason.ValueType  # 8
-    """The segment's copy is due and waits for one of the copy slots."""
+    """The segment is ready to be copied, and is queued behind other uploads."""
     WHY_REASON_WAITING_FOR_NEXT_RUN: _WhyReason.ValueType  # 9
     """The segment's copy begins with the next run of the partition's copy task."""
     WHY_REASON_BEHIND_OLDER_SEGMENTS: _WhyReason.ValueType  # 10
-    """An older segment must be copied or deleted first. Explain the offset that the message names."""
+    """An older segment must be copied or deleted first. Run `aquifer why` again for the offset that the message names."""
     WHY_REASON_COPY_FAILING: _WhyReason.ValueType  # 11
-    """Copies are failing and being retried. See the last error, and `for_ms` for how long."""
+    """Copies are failing and being retried. The answer includes the last error, and `for_ms` says how long they have
+    been failing.
+    """
     WHY_REASON_COPY_UNCONFIRMED: _WhyReason.ValueType  # 12
-    """The segment is stored, but metadata has not confirmed the commit. The next run retries."""
+    """The segment is uploaded, but the metadata service has not confirmed that it recorded the copy. The next run of
+    the copy task tries again.
+    """
     WHY_REASON_BROKER_NOT_TOLD: _WhyReason.ValueType  # 13
-    """The segment is remote, but the broker has not been notified yet."""
+    """The segment has been copied to remote storage, but the broker has not been notified yet."""
     WHY_REASON_LOCAL_RETENTION_NOT_REACHED: _WhyReason.ValueType  # 14
-    """The segment is remote, and `local.retention.ms` and `.bytes` keep it on the broker's disk."""
+    """The segment has been copied to remote storage. It also stays on the broker's disk until `local.retention.ms` or
+    `local.retention.bytes` is exceeded.
+    """
     WHY_REASON_LOCAL_RETENTION_DUE: _WhyReason.ValueType  # 15
-    """The segment is remote. The broker's next retention check deletes the local copy."""
+    """The segment has been copied to remote storage. The broker's next retention check deletes it from the disk."""
     WHY_REASON_RETENTION_NOT_REACHED: _WhyReason.ValueType  # 16
-    """Neither time nor size retention has reached it."""
+    """The segment is still within the topic's retention limits for both time and size."""
     WHY_REASON_RETENTION_UNLIMITED: _WhyReason.ValueType  # 17
     """The topic's retention is unlimited."""
     WHY_REASON_DELETION_DUE: _WhyReason.ValueType  # 18
-    """The segment has expired. The next expiration run deletes it."""
+    """The segment has expired. The next run of the expiration task deletes it."""
     WHY_REASON_DELETION_PENDING: _WhyReason.ValueType  # 19
-    """The segment's deletion has begun and continues with the next run."""
+    """The segment's deletion has begun, and continues with the next run of the expiration task."""
     WHY_REASON_DELETION_FAILING: _WhyReason.ValueType  # 20
-    """Deletion is failing and being retried. See the last error, and `for_ms` for how long."""
+    """The segment's deletion is failing and being retried. The answer includes the last error, and `for_ms` says how
+    long it has been failing.
+    """
     WHY_REASON_EXPIRATION_FAILING: _WhyReason.ValueType  # 21
-    """The expiration task fails before it deletes anything. See the last error."""
+    """The expiration task fails before it deletes anything. The answer includes the last error."""
     WHY_REASON_PARTITION_DELETION: _WhyReason.ValueType  # 22
     """Remote data of the whole partition is being deleted."""
     WHY_REASON_COPY_DANGLING_YOUNG: _WhyReason.ValueType  # 23
-    """An unfinished copy with no known upload. It is deleted after `copy_abandoned_after_ms`."""
+    """A copy of the segment was started and never finished, and no upload is known to be running. The copy is deleted
+    once it is older than `AQUIFER_MANAGER_COPY_ABANDONED_AFTER_MS`.
+    """
     WHY_REASON_BEHIND_COPY_IN_PROGRESS: _WhyReason.ValueType  # 24
-    """Retention stops at a copy in progress."""
+    """A copy is in progress at or before this segment, and retention deletes nothing beyond that copy."""
     WHY_REASON_BEYOND_LOG_END: _WhyReason.ValueType  # 25
-    """The segment is outside the leader's lineage and past its log end offset. It is deleted once the log has grown past it."""
+    """The segment does not belong to the current leader's epoch history, and reaches past the leader's log end offset.
+    It is deleted once the log has grown past it.
+    """
     WHY_REASON_LEADER_UNKNOWN: _WhyReason.ValueType  # 26
-    """The partition's leader is not registered with this manager: the topic was deleted, or the
-    broker is down or uses another manager.
+    """The partition's leader is not registered with this manager. Either the topic was deleted, or the leader is down
+    or is registered with another manager.
     """
     WHY_REASON_LEADERSHIP_MOVED: _WhyReason.ValueType  # 27
-    """The broker that was announced as leader does not lead the partition any more."""
+    """The broker that this manager knows as the leader no longer leads the partition."""
     WHY_REASON_LEADER_FENCED: _WhyReason.ValueType  # 28
-    """Metadata knows a newer leader epoch, so tasks wait for the new leader's announcement. If this persists, check the leader."""
+    """The metadata service knows a newer leader epoch, so the partition's tasks wait until the new leader registers
+    with the manager. If this persists, check the new leader.
+    """
     WHY_REASON_BROKER_UNREACHABLE: _WhyReason.ValueType  # 29
     """The leader is unreachable. Check its process and its registered address."""
     WHY_REASON_STORE_UNREACHABLE: _WhyReason.ValueType  # 30
@@ -167,7 +183,9 @@ class _WhyReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyReason.V
     WHY_REASON_METADATA_UNREACHABLE: _WhyReason.ValueType  # 31
     """The metadata service or its database is unavailable. Run `aquifer status`."""
     WHY_REASON_OFFSETS_CONTRADICT: _WhyReason.ValueType  # 32
-    """The partition's offsets are inconsistent, so operations that would worsen this are deferred."""
+    """The partition's offsets are inconsistent with each other, so the manager postpones operations that would make
+    that worse.
+    """
     WHY_REASON_ABOVE_LOG_END: _WhyReason.ValueType  # 33
     """The offset is past the log's end."""
     WHY_REASON_READ_LOCALLY: _WhyReason.ValueType  # 34
@@ -175,9 +193,11 @@ class _WhyReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyReason.V
     WHY_REASON_READABLE: _WhyReason.ValueType  # 35
     """A test read from remote storage succeeded."""
     WHY_REASON_NO_LEADER_EPOCH: _WhyReason.ValueType  # 36
-    """The leader has no leader epoch for the offset, and segments are looked up by epoch."""
+    """The leader knows no leader epoch for the offset. Remote segments are looked up by epoch, so the offset's segment
+    cannot be found.
+    """
     WHY_REASON_NOT_IN_LINEAGE: _WhyReason.ValueType  # 37
-    """The remote segments that contain the offset are outside the leader's epoch lineage."""
+    """Remote segments contain the offset, but they do not belong to the current leader's epoch history."""
     WHY_REASON_COPY_NOT_FINISHED: _WhyReason.ValueType  # 38
     """The segment's copy has not finished."""
     WHY_REASON_BEING_DELETED: _WhyReason.ValueType  # 39
@@ -185,25 +205,35 @@ class _WhyReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyReason.V
     WHY_REASON_NO_SEGMENT: _WhyReason.ValueType  # 40
     """No remote segment holds the offset."""
     WHY_REASON_OBJECTS_MISSING: _WhyReason.ValueType  # 41
-    """The segment is in metadata but not in the store. `aquifer scrub --heal` copies it again if a broker still has it."""
+    """The metadata service lists the segment, but its objects are not in the store. `aquifer scrub --heal` copies the
+    segment again if a broker still has it.
+    """
     WHY_REASON_OBJECTS_CORRUPT: _WhyReason.ValueType  # 42
     """Stored bytes do not match their checksum; see `aquifer segments verify`."""
     WHY_REASON_ENCRYPTION_KEY_UNAVAILABLE: _WhyReason.ValueType  # 43
     """The segment's key-encryption key is not in the key ring."""
     WHY_REASON_WAITING_FOR_COPY_QUOTA: _WhyReason.ValueType  # 44
-    """The copy is waiting for quota (`remote.log.manager.copy.max.bytes.per.second`)."""
+    """The copy is delayed by the rate limit `remote.log.manager.copy.max.bytes.per.second`."""
     WHY_REASON_REWRITE_NOT_DUE: _WhyReason.ValueType  # 60
-    """Too few small segments are adjacent to merge them, or too little of a compacted topic is new. The message says what is awaited."""
+    """There are too few adjacent small segments to merge, or a compacted topic has too few new records to compact. The
+    message says what must happen first.
+    """
     WHY_REASON_REWRITE_DUE: _WhyReason.ValueType  # 61
-    """Segments are being merged or compacted, or will be in the next run."""
+    """Segments are being merged or compacted, or will be in the next run of the rewrite task."""
     WHY_REASON_REWRITE_BLOCKED: _WhyReason.ValueType  # 62
     """Merging or compaction is due, and something prevents it. The message has the cause and the remedy."""
     WHY_REASON_REWRITE_FAILING: _WhyReason.ValueType  # 63
-    """Merging or compaction is failing and being retried. See the last error, and `for_ms` for how long."""
+    """Merging or compaction is failing and being retried. The answer includes the last error, and `for_ms` says how
+    long it has been failing.
+    """
     WHY_REASON_SEGMENTS_UNKNOWN: _WhyReason.ValueType  # 70
-    """Apache Kafka keeps the segment metadata with another manager, so the answer is unknown."""
+    """The answer is unknown, because Apache Kafka does not keep its segment metadata in Aquifer, or because the
+    leader's plugin does not report.
+    """
     WHY_REASON_SETTINGS_UNKNOWN: _WhyReason.ValueType  # 71
-    """The answer depends on the settings of Apache Kafka's topic; pass `--bootstrap`."""
+    """The answer depends on the topic's settings in Apache Kafka. Pass `--bootstrap` so that the command can read
+    them.
+    """
 
 class WhyReason(_WhyReason, metaclass=_WhyReasonEnumTypeWrapper):
     """Stable reason code of an explanation."""
@@ -213,7 +243,7 @@ WHY_REASON_UNSPECIFIED: WhyReason.ValueType  # 0
 WHY_REASON_TIERING_DISABLED: WhyReason.ValueType  # 1
 """The topic is not tiered; set `remote.storage.enable=true`."""
 WHY_REASON_COPY_DISABLED: WhyReason.ValueType  # 2
-"""The topic is tiered and `remote.log.copy.disable=true` keeps it from being copied."""
+"""The topic is tiered, but `remote.log.copy.disable=true` keeps its segments from being copied."""
 WHY_REASON_ACTIVE_SEGMENT: WhyReason.ValueType  # 3
 """The segment is active, and only rolled segments are copied. See `segment.bytes` and `segment.ms`."""
 WHY_REASON_NOT_STABLE: WhyReason.ValueType  # 4
@@ -221,53 +251,69 @@ WHY_REASON_NOT_STABLE: WhyReason.ValueType  # 4
 WHY_REASON_BELOW_LOG_START: WhyReason.ValueType  # 5
 """The segment is below the log start offset. The broker's next retention check deletes it."""
 WHY_REASON_PAUSED: WhyReason.ValueType  # 6
-"""An operator paused the partition or topic. Run `aquifer partitions resume`. If only expiration is paused, `aquifer status` has the cause."""
+"""An operator paused tiering for the partition or topic. Run `aquifer partitions resume`. If segments are still
+copied but none expire, `aquifer status` shows why expiration is paused.
+"""
 WHY_REASON_COPYING: WhyReason.ValueType  # 7
 """The segment is being uploaded."""
 WHY_REASON_WAITING_FOR_COPY_SLOT: WhyReason.ValueType  # 8
-"""The segment's copy is due and waits for one of the copy slots."""
+"""The segment is ready to be copied, and is queued behind other uploads."""
 WHY_REASON_WAITING_FOR_NEXT_RUN: WhyReason.ValueType  # 9
 """The segment's copy begins with the next run of the partition's copy task."""
 WHY_REASON_BEHIND_OLDER_SEGMENTS: WhyReason.ValueType  # 10
-"""An older segment must be copied or deleted first. Explain the offset that the message names."""
+"""An older segment must be copied or deleted first. Run `aquifer why` again for the offset that the message names."""
 WHY_REASON_COPY_FAILING: WhyReason.ValueType  # 11
-"""Copies are failing and being retried. See the last error, and `for_ms` for how long."""
+"""Copies are failing and being retried. The answer includes the last error, and `for_ms` says how long they have
+been failing.
+"""
 WHY_REASON_COPY_UNCONFIRMED: WhyReason.ValueType  # 12
-"""The segment is stored, but metadata has not confirmed the commit. The next run retries."""
+"""The segment is uploaded, but the metadata service has not confirmed that it recorded the copy. The next run of
+the copy task tries again.
+"""
 WHY_REASON_BROKER_NOT_TOLD: WhyReason.ValueType  # 13
-"""The segment is remote, but the broker has not been notified yet."""
+"""The segment has been copied to remote storage, but the broker has not been notified yet."""
 WHY_REASON_LOCAL_RETENTION_NOT_REACHED: WhyReason.ValueType  # 14
-"""The segment is remote, and `local.retention.ms` and `.bytes` keep it on the broker's disk."""
+"""The segment has been copied to remote storage. It also stays on the broker's disk until `local.retention.ms` or
+`local.retention.bytes` is exceeded.
+"""
 WHY_REASON_LOCAL_RETENTION_DUE: WhyReason.ValueType  # 15
-"""The segment is remote. The broker's next retention check deletes the local copy."""
+"""The segment has been copied to remote storage. The broker's next retention check deletes it from the disk."""
 WHY_REASON_RETENTION_NOT_REACHED: WhyReason.ValueType  # 16
-"""Neither time nor size retention has reached it."""
+"""The segment is still within the topic's retention limits for both time and size."""
 WHY_REASON_RETENTION_UNLIMITED: WhyReason.ValueType  # 17
 """The topic's retention is unlimited."""
 WHY_REASON_DELETION_DUE: WhyReason.ValueType  # 18
-"""The segment has expired. The next expiration run deletes it."""
+"""The segment has expired. The next run of the expiration task deletes it."""
 WHY_REASON_DELETION_PENDING: WhyReason.ValueType  # 19
-"""The segment's deletion has begun and continues with the next run."""
+"""The segment's deletion has begun, and continues with the next run of the expiration task."""
 WHY_REASON_DELETION_FAILING: WhyReason.ValueType  # 20
-"""Deletion is failing and being retried. See the last error, and `for_ms` for how long."""
+"""The segment's deletion is failing and being retried. The answer includes the last error, and `for_ms` says how
+long it has been failing.
+"""
 WHY_REASON_EXPIRATION_FAILING: WhyReason.ValueType  # 21
-"""The expiration task fails before it deletes anything. See the last error."""
+"""The expiration task fails before it deletes anything. The answer includes the last error."""
 WHY_REASON_PARTITION_DELETION: WhyReason.ValueType  # 22
 """Remote data of the whole partition is being deleted."""
 WHY_REASON_COPY_DANGLING_YOUNG: WhyReason.ValueType  # 23
-"""An unfinished copy with no known upload. It is deleted after `copy_abandoned_after_ms`."""
+"""A copy of the segment was started and never finished, and no upload is known to be running. The copy is deleted
+once it is older than `AQUIFER_MANAGER_COPY_ABANDONED_AFTER_MS`.
+"""
 WHY_REASON_BEHIND_COPY_IN_PROGRESS: WhyReason.ValueType  # 24
-"""Retention stops at a copy in progress."""
+"""A copy is in progress at or before this segment, and retention deletes nothing beyond that copy."""
 WHY_REASON_BEYOND_LOG_END: WhyReason.ValueType  # 25
-"""The segment is outside the leader's lineage and past its log end offset. It is deleted once the log has grown past it."""
+"""The segment does not belong to the current leader's epoch history, and reaches past the leader's log end offset.
+It is deleted once the log has grown past it.
+"""
 WHY_REASON_LEADER_UNKNOWN: WhyReason.ValueType  # 26
-"""The partition's leader is not registered with this manager: the topic was deleted, or the
-broker is down or uses another manager.
+"""The partition's leader is not registered with this manager. Either the topic was deleted, or the leader is down
+or is registered with another manager.
 """
 WHY_REASON_LEADERSHIP_MOVED: WhyReason.ValueType  # 27
-"""The broker that was announced as leader does not lead the partition any more."""
+"""The broker that this manager knows as the leader no longer leads the partition."""
 WHY_REASON_LEADER_FENCED: WhyReason.ValueType  # 28
-"""Metadata knows a newer leader epoch, so tasks wait for the new leader's announcement. If this persists, check the leader."""
+"""The metadata service knows a newer leader epoch, so the partition's tasks wait until the new leader registers
+with the manager. If this persists, check the new leader.
+"""
 WHY_REASON_BROKER_UNREACHABLE: WhyReason.ValueType  # 29
 """The leader is unreachable. Check its process and its registered address."""
 WHY_REASON_STORE_UNREACHABLE: WhyReason.ValueType  # 30
@@ -275,7 +321,9 @@ WHY_REASON_STORE_UNREACHABLE: WhyReason.ValueType  # 30
 WHY_REASON_METADATA_UNREACHABLE: WhyReason.ValueType  # 31
 """The metadata service or its database is unavailable. Run `aquifer status`."""
 WHY_REASON_OFFSETS_CONTRADICT: WhyReason.ValueType  # 32
-"""The partition's offsets are inconsistent, so operations that would worsen this are deferred."""
+"""The partition's offsets are inconsistent with each other, so the manager postpones operations that would make
+that worse.
+"""
 WHY_REASON_ABOVE_LOG_END: WhyReason.ValueType  # 33
 """The offset is past the log's end."""
 WHY_REASON_READ_LOCALLY: WhyReason.ValueType  # 34
@@ -283,9 +331,11 @@ WHY_REASON_READ_LOCALLY: WhyReason.ValueType  # 34
 WHY_REASON_READABLE: WhyReason.ValueType  # 35
 """A test read from remote storage succeeded."""
 WHY_REASON_NO_LEADER_EPOCH: WhyReason.ValueType  # 36
-"""The leader has no leader epoch for the offset, and segments are looked up by epoch."""
+"""The leader knows no leader epoch for the offset. Remote segments are looked up by epoch, so the offset's segment
+cannot be found.
+"""
 WHY_REASON_NOT_IN_LINEAGE: WhyReason.ValueType  # 37
-"""The remote segments that contain the offset are outside the leader's epoch lineage."""
+"""Remote segments contain the offset, but they do not belong to the current leader's epoch history."""
 WHY_REASON_COPY_NOT_FINISHED: WhyReason.ValueType  # 38
 """The segment's copy has not finished."""
 WHY_REASON_BEING_DELETED: WhyReason.ValueType  # 39
@@ -293,25 +343,35 @@ WHY_REASON_BEING_DELETED: WhyReason.ValueType  # 39
 WHY_REASON_NO_SEGMENT: WhyReason.ValueType  # 40
 """No remote segment holds the offset."""
 WHY_REASON_OBJECTS_MISSING: WhyReason.ValueType  # 41
-"""The segment is in metadata but not in the store. `aquifer scrub --heal` copies it again if a broker still has it."""
+"""The metadata service lists the segment, but its objects are not in the store. `aquifer scrub --heal` copies the
+segment again if a broker still has it.
+"""
 WHY_REASON_OBJECTS_CORRUPT: WhyReason.ValueType  # 42
 """Stored bytes do not match their checksum; see `aquifer segments verify`."""
 WHY_REASON_ENCRYPTION_KEY_UNAVAILABLE: WhyReason.ValueType  # 43
 """The segment's key-encryption key is not in the key ring."""
 WHY_REASON_WAITING_FOR_COPY_QUOTA: WhyReason.ValueType  # 44
-"""The copy is waiting for quota (`remote.log.manager.copy.max.bytes.per.second`)."""
+"""The copy is delayed by the rate limit `remote.log.manager.copy.max.bytes.per.second`."""
 WHY_REASON_REWRITE_NOT_DUE: WhyReason.ValueType  # 60
-"""Too few small segments are adjacent to merge them, or too little of a compacted topic is new. The message says what is awaited."""
+"""There are too few adjacent small segments to merge, or a compacted topic has too few new records to compact. The
+message says what must happen first.
+"""
 WHY_REASON_REWRITE_DUE: WhyReason.ValueType  # 61
-"""Segments are being merged or compacted, or will be in the next run."""
+"""Segments are being merged or compacted, or will be in the next run of the rewrite task."""
 WHY_REASON_REWRITE_BLOCKED: WhyReason.ValueType  # 62
 """Merging or compaction is due, and something prevents it. The message has the cause and the remedy."""
 WHY_REASON_REWRITE_FAILING: WhyReason.ValueType  # 63
-"""Merging or compaction is failing and being retried. See the last error, and `for_ms` for how long."""
+"""Merging or compaction is failing and being retried. The answer includes the last error, and `for_ms` says how
+long it has been failing.
+"""
 WHY_REASON_SEGMENTS_UNKNOWN: WhyReason.ValueType  # 70
-"""Apache Kafka keeps the segment metadata with another manager, so the answer is unknown."""
+"""The answer is unknown, because Apache Kafka does not keep its segment metadata in Aquifer, or because the
+leader's plugin does not report.
+"""
 WHY_REASON_SETTINGS_UNKNOWN: WhyReason.ValueType  # 71
-"""The answer depends on the settings of Apache Kafka's topic; pass `--bootstrap`."""
+"""The answer depends on the topic's settings in Apache Kafka. Pass `--bootstrap` so that the command can read
+them.
+"""
 Global___WhyReason: _TypeAlias = WhyReason  # noqa: Y015
 
 @_typing.final
