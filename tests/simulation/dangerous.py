@@ -131,7 +131,7 @@ UNREACHED = {
         "store. Each simulated cluster owns its bucket."
     ): """
         *.recovery.ownership:* *.cluster_restore:ClusterRestore.past_retention *.cluster_restore:await_newer_manifest
-        *.write.segment_deleter:* *.copied_fates:SqlKeptStartCopies.restore.completed
+        *.write.segment_deleter:* *.copied_fates:SqlKeptStartCopies.restore.merged_with_copy
         *.rewrite.task:RewriteTask._obstacle *.trash.entries:TrashEntries.read *.trash.entries:TrashEntries.of_topic
         *.leftover_sweeper:_Group.add""",
     "They need a whole segment that metadata does not list, at the moment of a `scrub --heal`.": """

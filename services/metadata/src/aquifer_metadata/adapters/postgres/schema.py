@@ -95,10 +95,8 @@ async def migrate(
         current = await database.read(lambda connection: connection.run_sync(_current_revision))
         target = head_revision() if revision == "head" else revision
         # Revisions are zero-padded numbers, so they compare correctly as text.
-        passes_previous_release = (
-            current is not None and current < target > previous_release.SCHEMA and target != "base"
-        )
-        if passes_previous_release:
+        goes_beyond_previous_release = target > previous_release.SCHEMA and target != "base"
+        if current is not None and current < target and goes_beyond_previous_release:
             await check_may_migrate(database, current)
     if revision == "head" and current == head_revision():
         logger.info("schema_migrated", revision=revision)

@@ -160,12 +160,12 @@ class SqlBrokerStore:
             connection = changes.connection
             await check_not_recovering(connection)
             existing = await self._find(connection, broker_.broker_id, lock=True)
-            already_holds_lease = (
+            if (
                 existing is not None
                 and existing.incarnation == broker_.incarnation
                 and existing.alive
-            )
-            if already_holds_lease:
+            ):
+                # This process holds the lease already.
                 return await self._register_again(changes, existing, broker_)
             check_level(
                 f"broker {broker_.broker_id}", broker_.level, await cluster_level(connection)
