@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -19,8 +19,14 @@ BROKER = new_process(1)
 
 @pytest.fixture
 async def metadata(shared_dsn):
-    """Its leases are short, so that heartbeats are frequent, but they end only when a test says so."""
-    async with running_cluster_port(shared_dsn, broker_lease_ms=150) as port:
+    """Leases end only when a test says so. Brokers hear of a short one, and so renew it often."""
+    async with running_cluster_port(shared_dsn) as port:
+        register = port.register_broker
+
+        async def register_with_short_lease(broker: BrokerInfo) -> Lease:
+            return replace(await register(broker), lease_ms=150)
+
+        port.register_broker = register_with_short_lease
         yield port
 
 
@@ -80,12 +86,16 @@ async def test_lost_registration_response_does_not_supersede_the_broker(metadata
     assert lost
 
 
-async def test_superseded_broker_is_notified(metadata) -> None:
+@pytest.mark.parametrize("hears_of_lost_lease", [False, True])
+async def test_superseded_broker_is_notified(metadata, hears_of_lost_lease) -> None:
+    """The news comes with the answer to a heartbeat, or to the next registration."""
     async with leased(metadata) as told:
         register = metadata.register_broker
         # Otherwise the broker might take its id again before the other process does.
         metadata.register_broker = AsyncMock(side_effect=UnavailableError("no answer"))
-        await stop(metadata, 1)
+        if hears_of_lost_lease:
+            await stop(metadata, 1)
+            await eventually(lambda: metadata.register_broker.called)
         await register(new_process(1))
         metadata.register_broker = register
         await eventually(lambda: told.superseded)
