@@ -119,6 +119,7 @@ class ClusterMetadataClient:
                 raise
             text = f"the configs were changed, but could not be read back: {error.message}"
             raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
+        # The changes are applied again, because after `validate_only` the snapshot lacks them.
         after = {**in_snapshot, **changes, **configs.values}
         return {key: value for key, value in after.items() if value is not None}
 
@@ -138,7 +139,8 @@ class ClusterMetadataClient:
     async def _configs_in_snapshot(self, resource: ConfigResource, name: str) -> Mapping[str, str]:
         """Returns the explicitly set configs of a topic or broker from a snapshot of the cluster.
 
-        Stored by 0.2.0: configs beyond one message's size, which only the watch can carry.
+        Release 0.2.0 could store configs that are too large for an ordinary response. Only the
+        stream that delivers snapshots can carry such configs.
         """
         snapshot = await self.snapshot()
         if resource != ConfigResource.TOPIC:

@@ -5,7 +5,6 @@ lost database is rebuilt. The *mirror* is the bucket's copy of each shard's jour
 the journal entries of one database commit, and has a sequence number.
 """
 
-import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
@@ -56,7 +55,8 @@ class ExportedManifest(NamedTuple):
         for wait_s in _MIRROR_WAITS_S:
             if awaited:
                 for mirror_object in await list_objects():
-                    if mirror_object.last_sequence >= awaited.get(mirror_object.shard, math.inf):
+                    awaited_round = awaited.get(mirror_object.shard)
+                    if awaited_round is not None and mirror_object.last_sequence >= awaited_round:
                         del awaited[mirror_object.shard]
             if not awaited:
                 return

@@ -105,6 +105,7 @@ def librdkafka_security(properties: Mapping[str, str]) -> dict[str, Any]:
         and ENDPOINT in unused
         and METHOD not in unused
     ):
+        # There is a token endpoint, and librdkafka's own source of tokens is not selected.
         translated |= {"sasl.mechanism": _OAUTH, "oauth_cb": _take_tokens(unused)}
     ineffective_prefixes = unused_prefixes(protocol)
     return translated | {
@@ -138,6 +139,7 @@ def _protocol_and_rest(properties: Mapping[str, str]) -> tuple[str, dict[str, st
     unused = {}
     for key, value in properties.items():
         if _JAVA_CODE.fullmatch(key):
+            # Kafka's own OAuth handler is accepted, because this client does the same work.
             if value and not _OAUTH_HANDLER.fullmatch(value):
                 raise invalid(
                     key,

@@ -47,6 +47,7 @@ class MetadataCalls:
         self.changes: Final = CallLimit(_MAX_CHANGES, max_wait_s=_MAX_CHANGE_WAIT_S)
         self.level = 0
         metadata = MetadataServiceClient(channel, deadline_s=DEADLINE_S)
+        # Every batched write tries the first queue, and moves to the second if it must wait.
         self._immediate_writes = CallBatches(partial(_send, metadata, may_wait=False))
         self._waiting_writes = CallBatches(partial(_send, metadata, may_wait=True), slow_s=inf)
         self.waits: Final = self._immediate_writes.waits

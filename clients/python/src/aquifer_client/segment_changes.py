@@ -52,8 +52,9 @@ class SegmentChanges:
         except UnavailableError, DeadlineExceededError:
             raise
         except AquiferError:
+            # The error may concern only one change, so each is repeated alone.
             return [None] * len(changes)
-        return [is_recorded or None for is_recorded in response.are_recorded]
+        return [True if is_recorded else None for is_recorded in response.are_recorded]
 
     async def _send_alone(self, change: pb.SegmentChange) -> bool:
         """Sends a change with its own RPC. Returns False only if the service declines a batch of deletions."""

@@ -79,23 +79,21 @@ async def read_if_small(
     For a larger copy it reads nothing, and returns an empty list. If the log proves longer than its
     declared size and exceeds the limit, it returns the messages read so far.
     """
+    declared_bytes = data.log_segment.size_bytes + sum(len(part) for _, part in small_parts(data))
+    if declared_bytes > _WHOLE_BYTES:
+        return []
     read: list[CopyMessage] = []
-    remaining_bytes = _WHOLE_BYTES
-    if (
-        data.log_segment.size_bytes + sum(len(part) for _, part in small_parts(data))
-        <= remaining_bytes
-    ):
-        try:
-            async with asyncio.timeout(deadline_s):
-                async for message in messages:
-                    read.append(message)
-                    if (
-                        isinstance(message, WireChunk)
-                        and (remaining_bytes := remaining_bytes - len(message.data)) < 0
-                    ):
-                        break
-        except TimeoutError:
-            raise DeadlineExceededError(f"the log was not read within {deadline_s:g} s") from None
+    read_bytes = 0
+    try:
+        async with asyncio.timeout(deadline_s):
+            async for message in messages:
+                read.append(message)
+                if isinstance(message, WireChunk):
+                    read_bytes += len(message.data)
+                if read_bytes > _WHOLE_BYTES:
+                    break
+    except TimeoutError:
+        raise DeadlineExceededError(f"the log was not read within {deadline_s:g} s") from None
     return read
 
 

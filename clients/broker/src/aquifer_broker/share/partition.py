@@ -32,8 +32,9 @@ class SharePartition:
     state with a random token, which its writes must then carry.
 
     A failure of the store makes the instance stale, and a new instance continues from the stored
-    state. An outage during the first write is the exception: that write waits for the cluster
-    manifest, and its retries must keep their place in that wait (`_first_write`).
+    state. An outage during the first write is the exception. That write waits until a cluster
+    manifest is in the bucket. The instance is kept so that a retry waits for the same manifest,
+    which `_first_write` remembers, and not for a newer one.
 
     Attributes:
         waiters: Events of long polls, set when records may have become available.
@@ -52,7 +53,8 @@ class SharePartition:
         self._leader_epoch = hosted.leader_epoch
         self._token = secrets.randbits(62) + 1
         self._lock = asyncio.Lock()
-        self._saved_revision = 0
+        self._saved_revision = 0  # The window's revision at the last successful write.
+        # Set once the state is claimed. `_loaded` follows when the first write has succeeded.
         self._first_write: ManifestAttempts | None = None
         self._loaded = False
         self._failed = False
@@ -75,11 +77,11 @@ class SharePartition:
     async def load(self, initial_offset: InitialOffset) -> None:
         """Claims the stored state, builds the window from it, and writes the window back.
 
-        A later call only repeats the write, which verifies that the claim has not ended through a
-        reset. `initial_offset` gives the start for a group that has no state in this partition.
+        A later call only repeats the write. That write fails if a reset has ended the claim.
+        `initial_offset` gives the start for a group that has no state in this partition.
         """
         async with self._exclusive():
-            if self._first_write is None:
+            if self._first_write is None:  # The state is not claimed yet.
                 identity, log = self.hosted.topic_id_partition, self.hosted.log
                 state = await self._store.claim_share(
                     self._group_id,

@@ -122,7 +122,10 @@ class DeliveryWindow:
         """The state to store; deliveries in progress do not count."""
         return tuple(
             DeliveryRange(
-                span.first, span.last, span.deliveries - (span.holder is not None), span.complete
+                span.first,
+                span.last,
+                span.deliveries if span.holder is None else span.deliveries - 1,
+                span.complete,
             )
             for span in self._ranges
         )
@@ -152,18 +155,24 @@ class DeliveryWindow:
         """
         acquired: list[Acquired] = []
         for span in self._available(fetch_offset, batches, exact=exact):
-            # The last attempt is made alone, so that a poison record cannot take others with it.
+            # A record on its last delivery is acquired alone. Otherwise a poison record would use
+            # up the last delivery of the records that are acquired with it.
             is_last_attempt = span.deliveries >= max(2, self.settings.delivery_limit - 1)
             if is_last_attempt:
                 if acquired:
                     break
                 max_records = 1
             if exact or is_last_attempt:
+                # This shortens `span` in place, to at most `max_records` offsets.
                 self._split(min(span.first + max_records, span.last + 1))
             span.deliveries += 1
             span.holder, span.deadline_ms = member_id, now_ms + self.settings.lock_ms
             # Adjacent offsets with the same delivery count are returned as one entry.
-            extends_previous = acquired and acquired[-1][1:] == (span.first - 1, span.deliveries)
+            extends_previous = (
+                acquired
+                and acquired[-1].last_offset == span.first - 1
+                and acquired[-1].delivery_count == span.deliveries
+            )
             first = acquired.pop().first_offset if extends_previous else span.first
             acquired.append(Acquired(first, span.last, span.deliveries))
             max_records -= span.last - span.first + 1
@@ -193,14 +202,16 @@ class DeliveryWindow:
     def _check_splits(self, acknowledgements: Sequence[Acknowledgement]) -> None:
         """Raises `GroupError` if the acknowledgements would split the window into too many ranges.
 
-        Each adds at most two ranges, so they are counted exactly only near the limit.
+        An acknowledgement adds at most two ranges: one at its first offset, and one after its last.
+        The exact number of added ranges is computed only if that estimate exceeds the limit.
         """
         if len(self._ranges) + 2 * len(acknowledgements) > DELIVERY_RANGES.most:
             cuts = {offset for first, last, _ in acknowledgements for offset in (first, last + 1)}
             cuts -= {span.first for span in self._ranges}
             start, end = self.start_offset, self.end_offset
-            if added := sum(start < offset < end for offset in cuts):
-                check(DELIVERY_RANGES, len(self._ranges) + added, ErrorCode.invalid_request)
+            added_ranges = sum(1 for offset in cuts if start < offset < end)
+            if added_ranges:
+                check(DELIVERY_RANGES, len(self._ranges) + added_ranges, ErrorCode.invalid_request)
 
     def _held(
         self, member_id: str, acknowledgements: Sequence[Acknowledgement]
@@ -245,18 +256,18 @@ class DeliveryWindow:
     def _available(self, offset: int, batches: Iterable[Batch], *, exact: bool) -> Iterator[_Range]:
         """Yields the available ranges within the batches, and extends the window over each batch.
 
-        `offset` is where the batches were read from. Offsets with nothing to deliver, in gaps
-        between batches or in undeliverable batches, are archived. It stops when the window is full;
-        with `exact`, that can be in the middle of a batch.
+        `offset` is where the batches were read from. The iteration stops when the window is full.
+        With `exact`, the window may then end in the middle of a batch.
         """
         for first, last, deliverable in batches:
+            # There is nothing to deliver in a gap before the batch, or in an undeliverable batch.
             self._archive(offset, first - 1 if deliverable else last)
             offset = max(offset, last + 1)
             if (room := self._room()) > 0:
                 self._extend(min(last, self.end_offset + room - 1) if exact else last)
             yield from (span for span in self._between(first, last) if span.is_available)
             if last >= self.end_offset:
-                return
+                return  # The window had no room for the whole batch.
 
     def _room(self) -> int:
         return self.settings.max_locks - (self.end_offset - self.start_offset)

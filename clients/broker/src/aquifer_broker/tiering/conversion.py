@@ -78,8 +78,9 @@ class _Task:
 class Conversions:
     """Carries out the conversion phases that the cluster view names, while its context is open.
 
-    `_tasks` has a task for each converting partition that this broker leads. A new leader needs
-    none of this state. `announce` has the manager look for segments to copy.
+    `_topic_ids` has the converting topics, and `_tasks` has a task for each of their partitions
+    that this broker leads. A new leader needs none of this state. `announce` asks the manager to
+    look for segments to copy.
     """
 
     def __init__(
@@ -141,6 +142,7 @@ class Conversions:
         tasks, now_s = list(self._tasks.values()), self._clock.monotonic_s()
         for task in tasks:
             if now_s >= task.repeat_s:
+                # Forgetting the last report makes the same progress count as changed.
                 task.reported, task.repeat_s = None, now_s + _REPEAT_S
         new_progress: dict[TopicIdPartition, Progress] = {}
         for start in range(0, len(tasks), _AT_ONCE):
@@ -152,6 +154,7 @@ class Conversions:
         await self._hand_over(new_progress)
         await self._client.report(list(new_progress.values()))
         for where, progress in new_progress.items():
+            # `_attempt` compares `reported` with a progress to which it has not added `log` yet.
             self._tasks[where].reported = replace(progress, log=None)
         if self._topic_ids:
             await asyncio.sleep(_POLL_S + len(tasks) * _POLL_S_PER_PARTITION)
@@ -172,15 +175,16 @@ class Conversions:
     def _task_of(self, replica: Replica, conversion: Conversion, leader_epoch: int) -> _Task:
         """Returns a partition's existing task, or a new one if the phase or the leadership has changed.
 
-        Under the same leadership, a new task keeps the earlier verification, unless tiering begins
-        anew.
+        Under the same leadership, a new task keeps the earlier task's verification, except at the
+        start of a fresh TIERING phase.
         """
         known = self._tasks.get(replica.topic_id_partition)
         if known and (known.replica is not replica or known.leader_epoch != leader_epoch):
             known = None
         if known and known.conversion == conversion:
             return known
-        # What was verified before a pause between attempts, or in a conversion that was cancelled, does not count.
+        # A TIERING phase that took too long is repeated at once, and keeps its verification. Any
+        # other TIERING phase may follow a pause or a cancellation, so earlier results do not count.
         begins_anew = (
             conversion.phase is Phase.TIERING and conversion.failed_in is not Phase.TIERING
         )
@@ -224,8 +228,9 @@ class Conversions:
     async def _advance(self, task: _Task) -> Progress:
         """Rolls the log if necessary, and returns what the partition waits for to reach its target.
 
-        In order, it waits for replication, for open transactions, for tiering and for the
-        verification.
+        The target is the offset at which the log was rolled, or the log end once the topic is
+        sealed. The partition waits for replication, open transactions, tiering and the
+        verification, in that order.
         """
         log = task.replica.log
         is_sealed = task.conversion.phase is Phase.SEALED
@@ -234,6 +239,7 @@ class Conversions:
             task.stop_verifying()
             task.target_offset, task.is_announced = await log.roll_active(), False
         target = log.log_end_offset if is_sealed else task.target_offset
+        # Records below the kept start are erased, so they count as tiered.
         tiered_offset = min(
             max(log.kept_start_offset, log.highest_offset_in_remote_storage + 1), target
         )
@@ -258,6 +264,7 @@ class Conversions:
         """
         verification = task.verification
         if task.verifying is None:
+            # The partitions share the broker's allowance for verifying segments a second time.
             work = verification.run(target, max_repeated=_REPEATED_LOOKUPS // len(self._tasks))
             task.verifying = self._background.start(work)
         elif task.verifying.done():
@@ -270,13 +277,16 @@ class Conversions:
     async def _with_log(self, log: Log, done: Progress) -> Progress:
         """Returns the final progress `done` with the log's bounds and producer state added.
 
-        The coordinator's journal continues from those. If the epoch of the last record is unknown,
-        the result says instead that the partition waits for tiering.
+        The coordinator's journal continues from these bounds and this producer state. If the epoch
+        of the last record is unknown, the result says instead that the partition waits for tiering.
         """
         start, end = log.log_start_offset, done.target_offset
+        # An empty log has no last record, and gets the epoch -1.
         if (epoch := log.last_record_epoch if start < end else -1) is None:
             return replace(done, waits_for=Wait.TIERING, tiered_offset=end - 1)
         has_append_times = log.config.message_timestamp_type is TimestampType.LOG_APPEND_TIME
+        # The coordinator expires producers by append time. If the snapshot's timestamps are not
+        # append times, they are replaced by the current time.
         producers = await asyncio.to_thread(
             _stamped, log.producer_snapshot(), None if has_append_times else self._clock.now_ms()
         )
@@ -286,7 +296,9 @@ class Conversions:
     async def _hand_over(self, news: dict[TopicIdPartition, Progress]) -> None:
         """Stores the bounds of the logs that are done, in one hand-over per topic.
 
-        Where that fails, the entries in `news` are replaced by ones that wait for the hand-over.
+        `news` has the progress that is about to be reported; a log is done if its progress has
+        `log` set. If a topic's hand-over is not stored, this changes `news` in place, so that the
+        topic's done partitions report that they wait for the hand-over.
         """
         done: defaultdict[KafkaUuid, dict[TopicIdPartition, SealedLog]] = defaultdict(dict)
         for where, progress in news.items():
@@ -325,8 +337,8 @@ class Conversions:
 def _idle_progress(task: _Task) -> Progress | None:
     """Returns the progress to report in a phase without work, or None if there is nothing new.
 
-    Only a compacted topic reports then, to say whether the leader has its whole log locally. Its
-    conversion can be cancelled only if the leader does.
+    Only a compacted topic reports in such a phase. The report says whether the leader has the whole
+    log locally, because a compacted topic's conversion can be cancelled only in that case.
     """
     if not task.replica.log.config.compact:
         return None

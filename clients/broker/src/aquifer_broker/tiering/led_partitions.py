@@ -59,18 +59,10 @@ class LedPartitions:
     ) -> AsyncIterator[pb.ListLedOffsetsResponse]:
         """Yields the offsets of the led partitions of one topic, or of all if `topic` is empty.
 
-        The last page has the findings. Before it starts, it waits up to `_LOADING_S` for the view
-        to reach `cluster_version` and for partitions to load, except those known to be stuck. Other
-        work runs between the pages.
+        It first waits briefly for the view to reach `cluster_version` and for the partitions to
+        load. The last page has the findings. Other work runs between the pages.
         """
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_LOADING_S):
-                await self._view.wait_until(
-                    lambda: self._view.version >= cluster_version, _LOADING_S
-                )
-                loading = [where for where in self._assigned(topic) if where not in self._stuck]
-                while loading := list(filter(self._is_loading, loading)):  # noqa: ASYNC110
-                    await asyncio.sleep(_POLL_S)
+        await self._wait_until_loaded(topic, cluster_version)
         await self.hanging.check()
         assigned = self._assigned(topic)
         self._stuck = set(filter(self._is_loading, (*assigned, *self._stuck)))
@@ -81,6 +73,20 @@ class LedPartitions:
             yield pb.ListLedOffsetsResponse(partitions=[_offsets(partition) for partition in led])
             await asyncio.sleep(0)
         yield pb.ListLedOffsetsResponse(findings=map(finding_to_pb, findings))
+
+    async def _wait_until_loaded(self, topic: str, cluster_version: int) -> None:
+        """Waits for the view to reach `cluster_version`, and then for the partitions to load.
+
+        It gives up silently after `_LOADING_S`, and does not wait for the partitions in `_stuck`.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LOADING_S):
+                await self._view.wait_until(
+                    lambda: self._view.version >= cluster_version, _LOADING_S
+                )
+                loading = [where for where in self._assigned(topic) if where not in self._stuck]
+                while loading := list(filter(self._is_loading, loading)):  # noqa: ASYNC110
+                    await asyncio.sleep(_POLL_S)
 
     def diskless_log(self, where: TopicIdPartition) -> WalRecords:
         """Returns a partition's WAL records. Raises `NotLeaderError` unless it is led here and loaded."""
@@ -113,27 +119,29 @@ class LedPartitions:
     def _findings(self, assigned: Sequence[TopicIdPartition]) -> Iterator[Finding]:
         """Yields the findings for the assigned partitions.
 
-        They report that the broker is refused as part of another cluster, and partitions that are
-        not loaded, have unreadable offsets, or have hanging transactions.
+        One finding says that the broker is refused because it belongs to another cluster. The
+        others name partitions that are not loaded, or have unreadable offsets or hanging
+        transactions.
         """
         broker = f"broker {self._node_id}"
         if self._identity and (refusal := self._identity.refusal):
             yield FindingCode.CLUSTER_MISMATCH.found(broker, f"{broker} is refused: {refusal}", "")
+        # An awaited log stays offline until it has been compared with remote storage.
         awaited = {
             waiting.topic_id_partition: waiting for waiting in self._partitions.awaited.logs()
         }
         for where in assigned:
-            holder = awaited.get(where) or self._partitions.get(where.topic, where.partition)
+            local = awaited.get(where) or self._partitions.get(where.topic, where.partition)
             if where in self._stuck:
-                cause = holder and holder.log.losses.load_failure
+                cause = local and local.log.losses.load_failure
                 yield FindingCode.PARTITION_NOT_LOADED.found_in(
                     where,
                     f"{broker} has not loaded {where.topic}-{where.partition}"
                     + (f": {cause}" if cause else " yet"),
                     "it keeps trying, so resolve the other findings, or see its log",
                 )
-            elif holder:
-                yield from _unreadable(holder.log)
+            elif local:
+                yield from _unreadable(local.log)
         wanted = set(assigned) if self.hanging.found else ()
         for transaction in sorted(self.hanging.found):
             if transaction.partition in wanted:
@@ -142,7 +150,8 @@ class LedPartitions:
     def _hidden_findings(self) -> Iterator[Finding]:
         """Yields findings for unreadable offsets and hanging transactions of topics in the trash.
 
-        These hold up tiering, so WAL files would be kept, and no consumer would notice the problem.
+        The manager's audit skips topics in the trash (`is_audited` is False), and no consumer reads
+        them. Their problems would go unnoticed, while they hold up tiering and keep WAL files.
         """
         for hosted in self._partitions.tended():
             if hosted.is_leader and not hosted.log.config.presence.is_audited:
@@ -169,7 +178,9 @@ def _hanging(transaction: OpenTransaction, effect: str) -> Finding:
 def _unreadable(log: Log) -> Iterator[Finding]:
     """Yields a finding if the log has met an offset that cannot be read."""
     if failure := log.losses.unreadable(log.log_start_offset):
-        (offset, reason), where = failure, log.topic_id_partition
+        offset, reason = failure
+        where = log.topic_id_partition
+        # A topic in the trash is identified by its id, because another topic may have its name.
         topic_id = None if log.config.presence.owns_name else where.topic_id
         accept = accept_command(where.topic, where.partition, topic_id)
         yield FindingCode.OFFSETS_UNREADABLE.found_in(
@@ -189,7 +200,8 @@ def _bounds(led: Partition) -> pb.LedBounds:
     The highest log start of all replicas is unset until every follower has reported its own. Epochs
     are flattened into a list of alternating epoch and start offset.
     """
-    log, followers = led.log, led.followers.values() if isinstance(led, Replica) else ()
+    log = led.log
+    followers = led.followers.values() if isinstance(led, Replica) else ()
     starts = [log.log_start_offset, *(follower.log_start_offset for follower in followers)]
     return pb.LedBounds(
         leader_epoch=led.leader_epoch,
@@ -208,8 +220,8 @@ def _offsets(led: Partition) -> pb.LedOffsets:
     """Describes a led partition's offsets for the audit.
 
     Records below `untiered_offset` must be in remote segments, and `lineage` lists their epochs as
-    alternating epoch and start offset. Released placeholders count as tiered even while they are
-    still local, because their WAL files may be gone.
+    alternating epoch and start offset. Records below the released offset must be in remote segments
+    even while their placeholders are still local, because their WAL files may be gone.
     """
     log = led.log
     untiered = max(log.local_log_start_offset, log.diskless.released_offset)

@@ -89,7 +89,7 @@ class _Followed:
 class LinkedLogs:
     """Follows the segments of the linked partitions on this broker, as an async context manager.
 
-    Without any, it sends nothing.
+    It sends no requests while the broker has no linked partitions.
     """
 
     def __init__(
@@ -104,9 +104,9 @@ class LinkedLogs:
         self._tails = tails
         self._bootstrap = bootstrap
         self._logs: dict[_Key, _Followed] = {}
-        self._due: set[_Key] = set()
-        self._passes = 0
-        self._progress = LogWaiters()
+        self._due: set[_Key] = set()  # The partitions whose extents must be read again.
+        self._passes = 0  # The number of the last pass that has begun to read extents.
+        self._progress = LogWaiters()  # Woken whenever a log has been updated.
         self._loads = asyncio.Semaphore(_LOADS)
         self._tasks = TaskOwner(lambda error: logger.error("linked_log_failed", exc_info=error))
         self._loop = SupervisedLoop(
@@ -134,9 +134,11 @@ class LinkedLogs:
 
         Returns the partitions that are still behind after `_CATCH_UP_S`.
         """
+        # The current pass may have read its extents before this call, so the next pass is needed.
         wanted_in = self._passes + 1
 
         def is_current(partition: TopicIdPartition) -> Callable[[], bool]:
+            """Returns a predicate that holds once the log has the extent of pass `wanted_in`."""
             key = _key(partition)
             return lambda: key in self._logs and self._logs[key].current_in >= wanted_in
 
@@ -174,20 +176,16 @@ class LinkedLogs:
     async def _follow(self) -> None:
         """Runs one pass: reads the extents of the due partitions, and starts to update their logs.
 
-        It takes every due log that is needed by a client, but only the `_UNREAD_PER_PASS` most
-        outdated of the others. Logs that are still loading stay due.
+        The due partitions that `_choose_due` leaves out stay due for a later pass.
         """
         if not self._logs:
             self._due.clear()
             return
         changed = await self._ranges.changed()
+        # None means that any partition may have changed.
         self._due.update(self._logs if changed is None else changed)
         self._due &= self._logs.keys()
-        keys, unread = list[_Key](), list[_Key]()
-        for key in self._due:
-            if not (followed := self._logs[key]).is_loading:
-                (keys if followed.is_needed else unread).append(key)
-        keys += nsmallest(_UNREAD_PER_PASS, unread, key=lambda key: self._logs[key].current_in)
+        keys = self._choose_due()
         to_update = [self._logs[key] for key in keys]
         self._due.difference_update(keys)
         self._passes += 1
@@ -203,6 +201,25 @@ class LinkedLogs:
             extent = extents[followed.partition.topic_id_partition]
             self._tasks.start(self._update(followed, extent, self._passes))
 
+    def _choose_due(self) -> list[_Key]:
+        """Returns the due partitions to update in this pass, skipping those that are still loading.
+
+        It takes every log that a client needs, but only the `_UNREAD_PER_PASS` most outdated of the
+        other logs.
+        """
+        needed: list[_Key] = []
+        unread: list[_Key] = []
+        for key in self._due:
+            followed = self._logs[key]
+            if followed.is_loading:
+                continue
+            if followed.is_needed:
+                needed.append(key)
+            else:
+                unread.append(key)
+        outdated = nsmallest(_UNREAD_PER_PASS, unread, key=lambda key: self._logs[key].current_in)
+        return needed + outdated
+
     async def _update(self, followed: _Followed, extent: SourceRange, read_in: int) -> None:
         """Brings a log to the extent that pass number `read_in` has read, and lets its partition serve.
 
@@ -211,7 +228,8 @@ class LinkedLogs:
         partition = followed.partition
         log = partition.log
         try:
-            # A higher epoch may be that of a promotion, after which the log has records that no segment has.
+            # If the extent has a higher epoch than this broker knows, the topic may have been
+            # promoted. Its log then has records that no segment has, so the extent cannot be used.
             if not extent.is_known or extent.leader_epoch > partition.leader_epoch:
                 self._due.add(_key(partition.topic_id_partition))
                 return
@@ -226,10 +244,12 @@ class LinkedLogs:
                 )
             log.losses.load_failure = cause
         else:
-            followed.extent, followed.current_in, log.losses.load_failure = extent, read_in, ""
+            followed.extent = extent
+            followed.current_in = read_in
+            log.losses.load_failure = ""
             if self._is_hosted(followed) and not partition.is_ready:
                 partition.is_ready = True
-                self._tails.reconsider(partition)
+                self._tails.reconsider(partition)  # Lets it start to serve or to lead.
             self._progress.wake()
         finally:
             followed.is_loading = False
@@ -244,30 +264,28 @@ class LinkedLogs:
         start, end = extent.start_offset, extent.end_offset
 
         def admit() -> None:
+            """Stops a restart of the log if the partition has left this broker meanwhile."""
             if not self._is_hosted(followed):
                 raise NotLeaderError(f"{log.topic_id_partition} has left this broker")
 
-        if previous_extent is not None and (
-            previous_extent.start_offset,
-            previous_extent.end_offset,
-        ) == (start, end):
+        is_same_start = previous_extent is not None and previous_extent.start_offset == start
+        is_same_end = previous_extent is not None and previous_extent.end_offset == end
+        if is_same_start and is_same_end:
             return
         if start == end:
-            # Retention deletes the remaining segments only if it knows their epoch.
+            # The log becomes empty, but keeps the last epoch, because retention deletes the
+            # remaining segments only if it knows their epoch.
             epochs = [LeaderEpochEntry(extent.last_epoch, end)] if extent.last_epoch >= 0 else []
             await log.restart_from_remote(
                 end, log_start_offset=end, epochs=epochs, producer_snapshot=None, admit=admit
             )
-        elif (
-            previous_extent is None
-            or previous_extent.end_offset != end
-            or start < log.log_start_offset
-        ):
+        elif not is_same_end or start < log.log_start_offset:
             await self._bootstrap(
                 log, offset=end - 1, epoch=extent.last_epoch, log_start_offset=start, admit=admit
             )
         log.move_log_start(start, "the source's log start")
         log.leader_epochs.truncate_from_start(start)
+        # All records are in remote segments, so the released offset is the log end.
         log.diskless.release(end)
         log.journal_released_offset = end
         log.waiters.note_change()

@@ -67,8 +67,9 @@ class MetadataTopicKeeper:
     async def check(self) -> None:
         """Raises `InvalidConfigurationError` if this broker must not use the metadata topic.
 
-        If the topic is in use, it must match this broker's settings. Otherwise it must be possible
-        to create it, and no other tiering broker may be running without it.
+        If the topic is in use, it must match this broker's settings. If it is not in use, this
+        broker must be able to create the topic, and every other live tiering broker must be
+        configured to use the topic too.
         """
         topic = find_metadata_topic(self._view.topics.values())
         if topic is not None and state_of(topic) is not TopicState.RETIRED:
@@ -116,7 +117,8 @@ class MetadataTopicKeeper:
         topic = find_metadata_topic(self._view.topics.values())
         live = [broker for broker in self._view.live_brokers() if not broker.is_stateless]
         keepers = [broker.broker_id for broker in live if METADATA_TOPIC_FEATURE in broker.features]
-        if topic is None or keepers[:1] != [self._node_id]:
+        is_first_keeper = bool(keepers) and keepers[0] == self._node_id
+        if topic is None or not is_first_keeper:
             return
         factor = min(self._config.replication_factor, len(live))
         targets = {
@@ -142,7 +144,8 @@ def _extended(partition: PartitionInfo, live: Sequence[BrokerInfo], factor: int)
     while len(replicas) < factor:
         racks = {broker.rack for broker in live if broker.broker_id in replicas}
         free = [broker for broker in live if broker.broker_id not in replicas]
-        free = [broker for broker in free if broker.rack not in racks] or free
-        replicas.add(free[partition.partition % len(free)].broker_id)
+        in_unused_racks = [broker for broker in free if broker.rack not in racks]
+        candidates = in_unused_racks or free
+        replicas.add(candidates[partition.partition % len(candidates)].broker_id)
     ordered, first = sorted(replicas), partition.partition % factor
     return (*ordered[first:], *ordered[:first])

@@ -142,30 +142,9 @@ class TieringComponents:
     async def _start(self, starting: AsyncExitStack) -> None:
         """Creates and starts the components in dependency order. Closing `starting` stops them."""
         config = self._config
-        storage = self.storage = self._storage_class()
-        starting.push_async_callback(storage.close)
-        await storage.configure(storage_properties(config, self._cluster_id))
-        metadata = self.metadata = self._metadata_class()
-        starting.push_async_callback(metadata.close)
-        await metadata.configure(
-            metadata_properties(
-                config, self._cluster_id, uses_metadata_topic=metadata.uses_metadata_topic
-            )
-        )
-        settings = client_settings(config.values)
-        # Reads have their own channel, so that one that times out does not move the broker's
-        # registration to another manager.
-        channel, reads = [
-            await starting.enter_async_context(connect(config.manager_endpoints, settings=settings))
-            for _ in range(2)
-        ]
-        manager = self.manager = ManagerClient(
-            channel,
-            broker_id=config.node_id,
-            incarnation=KafkaUuid.random(),
-            uses_metadata_topic=metadata.uses_metadata_topic,
-            reads=reads,
-        )
+        await self._configure_plugins(starting)
+        storage, metadata = self.storage, self.metadata
+        manager = self.manager = await self._connect_to_manager(starting)
         reading = self._reading = RemoteReading(
             config,
             manager,
@@ -206,6 +185,40 @@ class TieringComponents:
                 completed=announcer.changed,
                 released_tails=self._released_tails,
             )
+        )
+
+    async def _configure_plugins(self, starting: AsyncExitStack) -> None:
+        """Creates and configures `storage` and `metadata`. Closing `starting` closes them."""
+        config = self._config
+        storage = self.storage = self._storage_class()
+        starting.push_async_callback(storage.close)
+        await storage.configure(storage_properties(config, self._cluster_id))
+        metadata = self.metadata = self._metadata_class()
+        starting.push_async_callback(metadata.close)
+        await metadata.configure(
+            metadata_properties(
+                config, self._cluster_id, uses_metadata_topic=metadata.uses_metadata_topic
+            )
+        )
+
+    async def _connect_to_manager(self, starting: AsyncExitStack) -> ManagerClient:
+        """Returns a client of the manager. Closing `starting` closes its two channels.
+
+        Reads have their own channel, so that a read that times out does not move the broker's
+        registration to another manager replica.
+        """
+        config = self._config
+        settings = client_settings(config.values)
+        channel, reads = [
+            await starting.enter_async_context(connect(config.manager_endpoints, settings=settings))
+            for _ in range(2)
+        ]
+        return ManagerClient(
+            channel,
+            broker_id=config.node_id,
+            incarnation=KafkaUuid.random(),
+            uses_metadata_topic=self.metadata.uses_metadata_topic,
+            reads=reads,
         )
 
     def _subscriptions(self, metadata: RemoteLogMetadataManager) -> SupervisedLoop:
@@ -255,7 +268,7 @@ class TieringComponents:
 
         def stopped(topic_id_partition: TopicIdPartition, deleted: bool) -> None:
             changes.forget(topic_id_partition)
-            # Only the last leader has the remote data deleted, once.
+            # Only the partition's last leader requests the deletion of the remote data.
             if was_leader.pop(topic_id_partition, False) and deleted:
                 announcer.delete_remote(topic_id_partition)
             announcer.changed(topic_id_partition)

@@ -46,15 +46,15 @@ class VerifyingAppender:
         self._coordinators = coordinators
         self._markers = markers
         self._log = log
-        # Replica, leader epoch and first offset of transactions that began under another leader and
-        # proved to be current.
+        # The (partition, leader epoch, first offset) of each open transaction that began under an
+        # earlier leader, and was then confirmed to be its producer's current transaction.
         self._adopted: LRUCache[tuple[TopicIdPartition, int, int], bool] = LRUCache(_NEW_PRODUCERS)
         # The sequence at which a producer that the log does not know yet must start.
         self._first_sequences: LRUCache[tuple[TopicIdPartition, ProducerIdentity], int] = LRUCache(
             _NEW_PRODUCERS
         )
-        # Coordinated partitions that this broker added. With implicit additions, every transaction
-        # has its own producer epoch.
+        # The coordinated partitions that this broker has added to a transaction. The producer's id
+        # and epoch identify the transaction, because with implicit additions each has a new epoch.
         self._added: LRUCache[tuple[TopicIdPartition, ProducerIdentity], bool] = LRUCache(
             _NEW_PRODUCERS
         )
@@ -117,8 +117,9 @@ class VerifyingAppender:
         producer = ProducerIdentity(batch.producer_id, batch.producer_epoch)
         add = produce_version >= IMPLICIT_ADD_FROM_VERSION
         if partition.log.producer(producer.producer_id) is None:
-            # An unknown producer may start at any sequence, so a later batch could overtake one
-            # whose verification is retried.
+            # The log lets an unknown producer start at any sequence, so a later batch could
+            # overtake one whose verification is retried. `_check` prevents that by requiring the
+            # first sequence: 0 with implicit additions, and otherwise the lowest one seen.
             lowest = self._first_sequences.get((tip, producer), batch.base_sequence)
             self._first_sequences[tip, producer] = 0 if add else min(lowest, batch.base_sequence)
 
@@ -129,7 +130,7 @@ class VerifyingAppender:
                         transactional_id, producer, tip, add=add
                     ):
                         raise _produce_error(code, produce_version)
-                    add = False
+                    add = False  # A repeat must only verify, or it could start a new transaction.
                     await self._settle_open(partition, transactional_id, producer, produce_version)
                 try:
                     info = await append(
@@ -145,8 +146,9 @@ class VerifyingAppender:
     def _is_verified(self, partition: Replica, producer: ProducerIdentity) -> bool:
         """Returns whether the producer has an open transaction in the log that needs no verification.
 
-        It needs none if it began in the current leader epoch, because a marker can only get lost
-        when the leader epoch changes, or if it has since been found to be current (`_adopted`).
+        A transaction that began in the current leader epoch needs none, because a marker can only
+        get lost when the leader epoch changes. An older transaction needs none once `_settle_open`
+        has confirmed that it is the producer's current one, and has put it in `_adopted`.
         """
         entry = partition.log.producer(producer.producer_id)
         if entry is None or entry.txn_first_offset is None or entry.epoch != producer.epoch:
@@ -162,9 +164,10 @@ class VerifyingAppender:
     ) -> None:
         """Keeps a verified batch from joining an earlier transaction whose marker is lost.
 
-        If the log has an unverified open transaction of the producer, it is compared with the
-        stored state of the transactional id `key`. Its marker is restored if its outcome is known,
-        and it is adopted if it is the current transaction.
+        The log may have an open transaction of the producer that is not verified. That transaction
+        is compared with the stored state of the transactional id `key`. If its outcome is known,
+        its marker is restored. If it is the current transaction, it is noted in `_adopted`, so that
+        later batches need no verification. Otherwise it hangs.
 
         Raises:
             TransactionError: The open transaction hangs, or the stored state cannot be read.
@@ -173,7 +176,8 @@ class VerifyingAppender:
         start = open_position(log, producer.producer_id)
         if start is None or self._is_verified(partition, producer):
             return
-        # The write that started the verified transaction also stored the completion of the one before.
+        # The stored state is recent enough: the write that started the producer's current
+        # transaction also stored how the previous transaction ended.
         try:
             with coordinator_errors():
                 state = await self._log.get(key)
@@ -181,7 +185,7 @@ class VerifyingAppender:
             raise _produce_error(error.kafka_error_code, produce_version) from error
         last_ended = None if state is None else LastEnded(state.last_ended).get(tip)
         if open_position(log, producer.producer_id) != start:
-            return
+            return  # The open transaction got its marker while the state was being read.
         if await self._markers.restore(partition, producer.producer_id, last_ended):
             return
         fate = fate_of(log, producer.producer_id, current_epoch=producer.epoch, last=last_ended)

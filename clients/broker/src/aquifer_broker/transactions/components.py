@@ -92,6 +92,8 @@ class Transactions:
         hanging = SupervisedLoop("hanging transactions", self.hanging.check, interval_s=interval_s)
 
         def check_new_leader(partition: Partition) -> None:
+            # A new leader checks its open transactions at once, because a marker can get lost in a
+            # change of leader.
             if is_held_back(partition):
                 hanging.wake()
 

@@ -74,8 +74,9 @@ class CoordinatedMarkers:
     ) -> dict[TopicIdPartition, MarkerResult]:
         """Sends a transaction's markers to partitions of deleted topics, and returns their results.
 
-        Only partitions whose logs are still kept for an undo get a marker and a result. If the logs
-        cannot be listed, every partition fails with COORDINATOR_NOT_AVAILABLE.
+        Only partitions whose logs are still in the trash get a marker and a result. All shards are
+        searched for those logs. If the logs cannot be listed, every partition fails with
+        COORDINATOR_NOT_AVAILABLE.
         """
         keys = {log_key(tip.topic_id, tip.partition): tip for tip in partitions}
         store = self._journal().store
@@ -98,9 +99,10 @@ class CoordinatedMarkers:
         There is one attempt. NETWORK_EXCEPTION means that the marker may have been ordered, or may
         be later.
 
-        Shards are mirrored independently. So that a rebuild finds the outcome for all logs or for
-        none, each shard first mirrors its part of the transaction, and then records the outcome for
-        the others' logs too (rule J10). A commit is sent only if every shard has mirrored its part.
+        A rebuild must find the outcome for all logs or for none, although shards are mirrored
+        independently (rule J10). A transaction in several shards therefore ends in two steps. First
+        each shard mirrors its part of the transaction. Then each shard writes its own markers, and
+        notices for the other shards' logs. A commit is sent only if every shard has been mirrored.
 
         Args:
             marked: The transaction's logs that have their marker from an earlier attempt.
@@ -111,6 +113,8 @@ class CoordinatedMarkers:
         all_keys_by_shard: defaultdict[int, list[LogKey]] = defaultdict(list)
         for shard, key in (*logs.values(), *marked):
             all_keys_by_shard[shard].append(key)
+        # By shard, the mirrored end offsets of its logs. A shard that fails to mirror is left out,
+        # and a transaction in a single shard needs no mirroring.
         mirrored_ends: dict[int, list[LogEnd]] = {shard: [] for shard in all_keys_by_shard}
         if len(all_keys_by_shard) > 1:
             mirrored = await asyncio.gather(*starmap(self._mirror, all_keys_by_shard.items()))
@@ -138,9 +142,11 @@ class CoordinatedMarkers:
         Logs that are empty or unknown are left out.
         """
         offsets: list[int] = []
+        batch_size = COORDINATOR_REQUEST.most
         try:
-            for start in range(0, len(keys), most := COORDINATOR_REQUEST.most):
-                offsets += await self._journal().mirror_logs(shard, keys[start : start + most])
+            for start in range(0, len(keys), batch_size):
+                batch = keys[start : start + batch_size]
+                offsets += await self._journal().mirror_logs(shard, batch)
         except AquiferError as error:
             logger.warning("transaction_not_mirrored", shard=shard, error=str(error))
             return None
@@ -163,14 +169,14 @@ class CoordinatedMarkers:
         )
         results = dict.fromkeys(logs, MarkerResult(ErrorCode.network_exception))
         unsent_notices = [log for other in ends.keys() - {shard} for log in ends[other]]
-        names, batch_size = list(logs), COORDINATOR_REQUEST.most
+        unsent_names, batch_size = list(logs), COORDINATOR_REQUEST.most
         try:
-            while names or unsent_notices:
+            while unsent_names or unsent_notices:
                 notices, unsent_notices = unsent_notices[:batch_size], unsent_notices[batch_size:]
                 # Markers are held back until the request that carries the last notices.
-                batch, names = (
-                    ([], names) if unsent_notices else (names[:batch_size], names[batch_size:])
-                )
+                batch: list[K] = []
+                if not unsent_notices:
+                    batch, unsent_names = unsent_names[:batch_size], unsent_names[batch_size:]
                 batch_results = await self._journal().end_transaction(
                     shard, [logs[name] for name in batch], end, notices
                 )

@@ -77,15 +77,15 @@ class TransactionCoordinator:
     The state is in the metadata service, so any broker can take an id over without having a log of
     it. The cost is that no transaction begins or is decided while that service is down.
 
-    Every write is a compare-and-set, so a replaced coordinator can decide nothing. Completion is
-    recorded in memory and stored with the id's next write, or soon by the loop `completions`,
-    because the cluster manifest waits for it. A successor may therefore repeat markers, which is
-    harmless: no transaction starts without a write.
+    Every write is a compare-and-set, so a replaced coordinator can decide nothing. A completed
+    transaction is at first recorded only in memory. The id's next write stores it, or else the loop
+    `completions` soon does, because the cluster manifest waits for it. A successor may therefore
+    repeat markers. That is harmless, because no new transaction can start before such a write.
 
-    A decision is *exposed* if the loss of the database could undo it. The producer then hears of it
-    only once all markers are written, or the bucket's cluster manifest has it. A commit with group
-    offsets needs the manifest before its first marker, because a rebuild would otherwise find its
-    records without its offsets.
+    A decision is *exposed* if the loss of the database could undo it. EndTxn then responds only
+    once the decision is *secured*: all markers are written, or the bucket's cluster manifest has
+    the decision. A commit with group offsets needs the manifest before its first marker, because a
+    rebuild would otherwise find its records without its offsets.
     """
 
     def __init__(
@@ -109,9 +109,12 @@ class TransactionCoordinator:
         self._timeouts = Timeouts(clock)
         self._cache: LRUCache[str, Transaction] = LRUCache(_CACHE_WEIGHT, _weight)
         self._locks: KeyedLocks[str] = KeyedLocks()
+        # By id, the task that sends the markers, and an event that is set once the decision is
+        # secured. Both exist only while that task runs.
         self._completions: dict[str, asyncio.Task[None]] = {}
-        self._is_exposed = False
         self._secured: dict[str, asyncio.Event] = {}
+        self._is_exposed = False  # Whether the database reported the latest write as exposed.
+        # By id, the completed states that `completions` has yet to store.
         self._unstored: dict[str, Transaction] = {}
         self._listings: RequestBatcher[None, Sequence[Transaction]] = RequestBatcher(
             self._list, most_together=_LISTED_TOGETHER
@@ -161,11 +164,12 @@ class TransactionCoordinator:
     ) -> Transaction:
         """Adds partitions, or group offsets, to the producer's transaction, and returns its state.
 
-        A topic is *draining* while its conversion waits for its transactions to end, and new
-        transactions are refused for it. A transaction that already includes a draining topic is
-        never refused, so that conversions cannot block each other.
+        A topic is *draining* while its conversion waits for its open transactions to end. Adding
+        such a topic is refused, unless the transaction already includes a draining topic. That
+        transaction must be able to finish, or two conversions could block each other.
 
-        A partition that has returned from the trash first gets the marker that it missed there.
+        A partition that was in the trash may have missed the marker of an earlier transaction. That
+        marker is sent first, and the addition is then tried again.
         """
 
         def transition(current: Transaction | None, _: int) -> Transaction:
@@ -208,6 +212,8 @@ class TransactionCoordinator:
             or state.phase in PREPARED
             or partitions - state.partitions
         ):
+            # The cache cannot confirm all partitions. This transition changes nothing; it loads
+            # the current state, and raises if the producer may not write.
             state = await self._apply(
                 key, lambda current, _: transitions.owned_by(current, producer)
             )
@@ -266,6 +272,7 @@ class TransactionCoordinator:
         It scans the stored transactions that are unfinished. Acquiring a prepared one starts its
         completion.
         """
+        # The two large fields are dropped, because the scan may return many transactions.
         unfinished = [
             replace(state, partitions=frozenset(), last_ended=b"")
             async for state in self._scan(unfinished_only=True)
@@ -295,9 +302,9 @@ class TransactionCoordinator:
     async def _apply(self, key: str, transition: _Transition) -> Transaction:
         """Applies a transition to an id's state under its lock, stores the result and returns it.
 
-        The id is acquired if it is not cached. If there is nothing to store, because the state is
-        unchanged or the transition fails for good, the cached state is first confirmed to be
-        current.
+        The id is acquired if it is not cached. Nothing is stored if the state is unchanged, or if
+        the transition raises. Without a write, a takeover by another coordinator would go
+        unnoticed. So `_confirm` checks for one before a success or a non-retriable error is reported.
         """
         self._require_coordinator(key)
         # Waiting for the previous transaction's markers is faster than the client's retry backoff.
@@ -352,16 +359,20 @@ class TransactionCoordinator:
             self._cache[key] = state
             if state.phase in PREPARED:
                 if state.commits_offsets:
-                    # Only the result of a write says whether the decision is exposed.
+                    # An exposed commit with offsets delays its markers, and only the result of a
+                    # write says whether it is exposed. So the state is written again.
                     state = await self._store(state)
-                self._start_completion(
-                    state, is_exposed=self._is_exposed or not state.commits_offsets
-                )
+                    self._start_completion(state, is_exposed=self._is_exposed)
+                else:
+                    # These markers are sent at once either way, so it is safe to assume exposure.
+                    self._start_completion(state, is_exposed=True)
         return state
 
     async def _decide(self, state: Transaction) -> Transaction:
         """Stores a new state, starts its completion if it is prepared, and returns the stored state."""
         if state.phase in PREPARED and self._is_exposed:
+            # With a coordinator epoch of its own, the decision can go into a cluster manifest
+            # before its markers are written.
             state = transitions.with_own_epoch(state)
         state = await self._store(state)
         if state.phase in PREPARED:
@@ -449,11 +460,13 @@ class TransactionCoordinator:
                     self.completions.wake()
                     secured.set()
                     return
-                if {ErrorCode.network_exception, ErrorCode.transaction_coordinator_fenced} & set(
-                    failed.values()
+                codes = set(failed.values())
+                if (
+                    ErrorCode.network_exception in codes
+                    or ErrorCode.transaction_coordinator_fenced in codes
                 ):
-                    # A request without a response may still arrive, and must not end the producer's
-                    # next transaction. Raising the coordinator epoch fences it.
+                    # Both errors need a higher coordinator epoch. A request without a response may
+                    # still arrive, and the new epoch keeps it from ending the next transaction.
                     try:
                         state = await self._store(
                             replace(state, coordinator_epoch=state.coordinator_epoch + 1)
@@ -470,12 +483,15 @@ class TransactionCoordinator:
     async def _send_missed(self, key: str, partitions: Collection[TopicIdPartition]) -> None:
         """Makes one attempt to send partitions the markers that they missed, and stores which arrived."""
         state = self._cache.get(key)
-        if state is None or state.phase in PREPARED or not (due := _missed(state, partitions)):
+        if state is None or state.phase in PREPARED:
+            return
+        partitions_by_marker = _missed(state, partitions)
+        if not partitions_by_marker:
             return
         # An earlier attempt may still arrive, and must not end the transaction that begins now.
         # Raising the coordinator epoch fences it.
         state = await self._store(replace(state, coordinator_epoch=state.coordinator_epoch + 1))
-        for missed, lacking in due.items():
+        for missed, lacking in partitions_by_marker.items():
             earlier = transitions.prepared_again(state, missed, lacking)
             failed, ended = await self._markers.send(earlier, lacking)
             if sent := lacking - failed.keys():
@@ -494,6 +510,7 @@ class TransactionCoordinator:
                         await self._acquire_again(key)
 
         due, self._unstored = self._unstored, {}
+        # During this pause, a busy producer's next request stores the completion anyway.
         await asyncio.sleep(_STORE_COMPLETION_S if due else 0)
         await gather_all(itertools.starmap(store, due.items()))
 

@@ -54,7 +54,9 @@ class CoordinatorClient:
         caller yields once so that the others can join, and then sends it for all.
         """
         shared = self._gathering.setdefault((key, producer, add), _Verification())
-        results, is_first = shared.results, not shared.results
+        results = shared.results
+        is_first = not results
+        # This entry joins the request. Its code remains only if the request ends without a result.
         results[partition] = ErrorCode.coordinator_not_available
         if not is_first:
             await shared.done.wait()
@@ -107,7 +109,8 @@ class CoordinatorClient:
             TopicIdPartition(KafkaUuid.parse(topic_id), topic, index)
             for topic_id, topic, index in named
         ]
-        # The leader tries again if one of the two views is behind.
+        # A partition that cannot take markers here keeps this retriable code, because this broker's
+        # view of the cluster or the sender's may be behind.
         codes = dict.fromkeys(partitions, ErrorCode.unknown_topic_or_partition)
         if known := set(filter(self._takes_markers, partitions)):
             try:

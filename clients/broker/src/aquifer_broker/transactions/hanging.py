@@ -48,7 +48,8 @@ class HangingTransactions:
         self._log = log
         self._markers = markers
         self._lock = asyncio.Lock()
-        self._previously_open: set[OpenTransaction] = set()
+        self._previously_open: set[OpenTransaction] = set()  # Those open at the previous check.
+        # Lists the led partitions that have changed or had an open transaction since the last look.
         self._unsettled: ChangedLogs[Partition] = ChangedLogs()
         partitions.on_role_changed(self._note_role)
         for partition in partitions.hosted():
@@ -97,25 +98,22 @@ class HangingTransactions:
     async def _check(self) -> None:
         """Restores the lost markers whose outcome is known, and sets `found` to the hanging transactions.
 
-        An outcome may be known from the log itself, or from the coordinator's records. A
-        transaction is not reported if it is in a replicated topic in the trash, if its log cannot
-        catch up, or if it has ended meanwhile.
+        It finds the abandoned transactions, and then removes, step by step, those that can be ended
+        or cannot be judged. The rest hang.
         """
+        # First, restore the markers whose outcome the log itself knows.
         for transaction, partition in self._open().items():
             await self._restore(partition, transaction, None)
-        now_open = self._open()
-        suspects = {
-            transaction: partition
-            for transaction, partition in now_open.items()
-            if transaction in self._previously_open
-            or transaction.start_offset < partition.epoch_start_offset
-        }
-        self._previously_open = set(now_open)
+        suspects = self._update_suspects()
         abandoned = await self._abandoned(suspects)
+        # Then, restore those whose outcome a coordinator has recorded.
         if new := abandoned - self.found:
             abandoned -= await self._restore_recorded({txn: suspects[txn] for txn in new})
+        # A replicated topic in the trash gets its markers when it is restored.
         abandoned = {txn for txn in abandoned if not _is_hidden_replica(suspects[txn])}
+        # A log that cannot catch up with its journal may only be late in getting the marker.
         abandoned -= await self._behind(abandoned - self.found)
+        # Some transactions may have ended during the waits above.
         abandoned.intersection_update(self._open())
         for transaction in abandoned - self.found:
             entry = suspects[transaction].log.producer(transaction.producer_id)
@@ -135,6 +133,18 @@ class HangingTransactions:
             )
         self.found = abandoned
 
+    def _update_suspects(self) -> dict[OpenTransaction, Partition]:
+        """Returns the suspects, and remembers all open transactions for the next check."""
+        now_open = self._open()
+        suspects = {
+            transaction: partition
+            for transaction, partition in now_open.items()
+            if transaction in self._previously_open
+            or transaction.start_offset < partition.epoch_start_offset
+        }
+        self._previously_open = set(now_open)
+        return suspects
+
     async def _abandoned(
         self, suspects: Mapping[OpenTransaction, Partition]
     ) -> set[OpenTransaction]:
@@ -142,8 +152,8 @@ class HangingTransactions:
         abandoned = set(suspects)
         async for state, transaction in self._states(suspects, unfinished_only=True):
             partition, last = suspects[transaction], None
-            # The coordinator records no position for a coordinated partition. If there is one, it
-            # belongs to an earlier log of that partition.
+            # `last` is the id's last completed transaction in the partition. It is recorded only
+            # for replicated logs, so a coordinated partition's entry is from an earlier log.
             if isinstance(partition, Replica):
                 last = LastEnded(state.last_ended).get(transaction.partition)
             fate = lost_markers.fate_of(
@@ -156,35 +166,39 @@ class HangingTransactions:
     async def _behind(self, transactions: set[OpenTransaction]) -> set[OpenTransaction]:
         """Catches the transactions' logs up, and returns the transactions whose log stays behind.
 
-        Those cannot be judged yet, because a coordinated partition's journal may have their marker.
-        Partitions of topics in the trash cannot be named, so their logs are asked directly.
+        The returned transactions cannot be judged yet, because a coordinated partition's journal
+        may have their markers. Most logs are caught up together, by topic name. A topic in the
+        trash has given up its name, so its logs are caught up one by one.
         """
         hosted = {txn: self._partitions.find(txn.partition) for txn in transactions}
-        hidden = {
+        in_trash = {
             txn: partition
             for txn, partition in hosted.items()
             if partition and not partition.log.config.presence.owns_name
         }
         names = {
             txn: (txn.partition.topic, txn.partition.partition)
-            for txn in transactions - hidden.keys()
+            for txn in transactions - in_trash.keys()
         }
-        behind = await self._partitions.catch_up(
+        names_behind = await self._partitions.catch_up(
             (topic, [index]) for topic, index in names.values()
         )
-        are_current = await asyncio.gather(*map(_catches_up, hidden.values()))
-        unjudged = {
-            txn for txn, is_current in zip(hidden, are_current, strict=True) if not is_current
+        are_current = await asyncio.gather(*map(_catches_up, in_trash.values()))
+        behind_in_trash = {
+            txn for txn, is_current in zip(in_trash, are_current, strict=True) if not is_current
         }
-        return unjudged | {transaction for transaction, name in names.items() if name in behind}
+        return behind_in_trash | {txn for txn, name in names.items() if name in names_behind}
 
     async def _restore_recorded(
         self, abandoned: Mapping[OpenTransaction, Partition]
     ) -> set[OpenTransaction]:
         """Ends the transactions whose outcome a coordinator has recorded, and returns them.
 
-        The outcome is that of the last transaction ended in the partition, of a decision recovered
-        from the cluster manifest, or of a marker that the partition missed in the trash.
+        The stored state of a transactional id can have the outcome in three places:
+
+        - its record of the last transaction that it ended in the partition;
+        - a decision that a rebuild has recovered from the cluster manifest;
+        - a marker that the partition missed while its topic was in the trash.
         """
         known: set[OpenTransaction] = set()
         async for state, transaction in self._states(abandoned, unfinished_only=False):
@@ -226,8 +240,9 @@ class HangingTransactions:
     ) -> AsyncIterator[tuple[Transaction, OpenTransaction]]:
         """Yields each open transaction together with each stored state that names its producer id.
 
-        A state names its current, previous and marker producers. Unless `unfinished_only` is set,
-        it also names the producers of its missed markers.
+        A state is what the coordinator stores for one transactional id. It names the current
+        producer, the previous one, and the one in its markers. Unless `unfinished_only` is set, the
+        producers of markers that partitions missed in the trash count too.
         """
         by_producer: dict[int, list[OpenTransaction]] = {}
         for transaction in transactions:
@@ -254,8 +269,8 @@ class HangingTransactions:
     def _open(self) -> dict[OpenTransaction, Partition]:
         """Returns the open transactions of the led partitions whose last stable offset is held back.
 
-        Those partitions are marked again, so that the next call looks at them even without a
-        change.
+        Only the partitions that `_unsettled` lists are examined. The held-back ones are put back
+        on that list, so that the next call examines them even if they have not changed.
         """
         held_back = list(filter(is_held_back, self._unsettled.take()))
         for partition in held_back:

@@ -83,12 +83,14 @@ class LastEnded:
     ) -> bytes:
         """Returns the encoded record, with the entries of `ended` added as the newest.
 
-        Beyond `MAX_PARTITIONS`, the partitions that were used longest ago are dropped. The missed
-        markers of `producer` are always kept, because nothing else tells that producer's next
-        transaction from the one that is still open.
+        Beyond `MAX_PARTITIONS` entries, the oldest are dropped. But a missed marker with the id and
+        epoch of `producer` is always kept. That producer's next transaction has the same epoch, so
+        only this entry distinguishes it from the transaction that is still open in the partition.
         """
+        # These partitions got their marker, so any missed marker of theirs is out of date.
         marked = (partition for partition, last in ended.items() if isinstance(last, Ended))
-        kept, limit = self._merged(ended, marked), max(MAX_PARTITIONS, len(ended))
+        kept = self._merged(ended, marked)
+        limit = max(MAX_PARTITIONS, len(ended))
         kept[limit:] = [entry for entry in kept[limit:] if _is_missed_by(producer, entry)]
         return _encoded(kept)
 

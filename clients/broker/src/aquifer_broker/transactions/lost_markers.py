@@ -26,8 +26,8 @@ def open_position(log: Log, producer_id: int) -> Position | None:
         return None
     epoch = log.leader_epochs.epoch_for_offset(entry.txn_first_offset)
     if epoch is None:
-        # Retention deleted the batch. The oldest epoch left is an upper bound, which never makes a
-        # current transaction look old.
+        # Retention has deleted the batch, so the oldest remaining epoch is used. That epoch may be
+        # too high but never too low, so a current transaction is not mistaken for an earlier one.
         earliest = log.leader_epochs.earliest
         epoch = -1 if earliest is None else earliest.epoch
     return Position(epoch, entry.txn_first_offset)
@@ -61,32 +61,34 @@ def fate_of(
 def decided_by(decision: Decision, log: Log, last: Ended | None) -> Ended | None:
     """Returns the log's open transaction with the outcome of `decision`, if the decision is about it.
 
-    `decision` was recovered in a rebuild. `last` is the last transaction known to have ended in
-    this partition. It is returned unchanged if the decision is about another transaction, or if the
-    open one is already known not to be current.
+    `decision` is a commit or abort that a rebuild has recovered. In all other cases the result is
+    `last`, the last transaction known to have ended in this partition.
     """
     producer_id = decision.producer_id
     entry, start = log.producer(producer_id), open_position(log, producer_id)
-    if entry is None or start is None or fate_of(log, producer_id, last=last) is not Fate.CURRENT:
-        return last
-    return (
-        Ended(start, decision.committed)
-        if decision.decides(entry.epoch, entry.coordinator_epoch)
-        else last
-    )
+    if entry is None or start is None:
+        return last  # The producer has no open transaction.
+    if fate_of(log, producer_id, last=last) is not Fate.CURRENT:
+        return last  # The open transaction is already known to be an earlier one.
+    if decision.decides(entry.epoch, entry.coordinator_epoch):
+        return Ended(start, decision.committed)
+    return last
 
 
 def missed_at(start_offset: int, missed: Missed, log: Log, last: Ended | None) -> Ended | None:
     """Returns the transaction at `start_offset` with the outcome of `missed`, if that is its marker.
 
-    Otherwise it returns `last`, the last transaction known to have ended in this partition. The
-    transaction must have been open before `missed` was read, because a later one may follow a
-    marker that has arrived since.
+    Otherwise it returns `last`, the last transaction known to have ended in this partition.
+
+    The caller must have seen the transaction open before it read `missed`. The marker may have
+    been delivered since that read, and must not be applied to a transaction that began afterwards.
     """
     producer_id, epoch = missed.producer
     entry, start = log.producer(producer_id), open_position(log, producer_id)
-    if entry is None or start is None or (entry.epoch, start.offset) != (epoch, start_offset):
-        return last
+    if entry is None or start is None:
+        return last  # The producer has no open transaction.
+    if entry.epoch != epoch or start.offset != start_offset:
+        return last  # The open transaction is another one.
     is_current = fate_of(log, producer_id, last=last) is Fate.CURRENT
     return Ended(start, missed.committed) if is_current else last
 

@@ -153,9 +153,11 @@ class MarkerWriter:
     ) -> dict[PartitionName, MarkerResult]:
         """Ends a transaction: writes a marker to each partition, and waits until it is replicated.
 
-        Returns the result of each partition. A partition in which an earlier transaction hangs gets
-        no marker, and reports INVALID_PRODUCER_EPOCH. It needs none, because it has refused this
-        transaction's batches.
+        Returns the result of each partition. The markers of coordinated partitions go to the batch
+        coordinator, and this broker appends the others as their leader.
+
+        A partition in which an earlier transaction hangs gets no marker, and reports
+        INVALID_PRODUCER_EPOCH. It needs no marker, because it has refused this transaction's batches.
 
         Args:
             marked: The transaction's partitions that have their marker from an earlier attempt.
@@ -164,7 +166,8 @@ class MarkerWriter:
         if has_negative_id_or_epoch:
             return dict.fromkeys(request.partitions, MarkerResult(ErrorCode.invalid_request))
         logs_by_name = self.coordinated.logs(request.partitions) if self.coordinated else {}
-        # A name may belong to another topic than the one that the request means, so compare ids.
+        # A name may belong to another topic than the one that the request means. So the request's
+        # id for the topic name is compared with the topic id in the log's key.
         coordinated_logs = {
             name: log
             for name, log in logs_by_name.items()
@@ -212,6 +215,7 @@ class MarkerWriter:
             except AquiferError as error:
                 codes[name] = error_code_of(error)
             else:
+                # The callback sets `codes[name]` once the marker is replicated, or that has failed.
                 replication.add(partition, offset, leader_epoch, partial(codes.__setitem__, name))
         await replication.wait()
         return {
@@ -344,11 +348,12 @@ class MarkerSender:
         """Makes one attempt to send a transaction's markers to the given partitions.
 
         Returns:
-            Two mappings. The first has the error code of each partition to retry; NETWORK_EXCEPTION
-                means that there was no response. The second has, for the other partitions, where
-                the transaction is in the log if the broker reported that, or a `Missed` if the
-                topic is deleted.
+            `failed` and `ended`. `failed` has the error code of each partition to retry, where
+                NETWORK_EXCEPTION means that there was no response. `ended` has an `Ended` for each
+                partition whose leader reported the transaction's position in its log, and a
+                `Missed` for each partition whose topic is deleted.
         """
+        # The transaction's other partitions got their markers in an earlier attempt.
         already_marked = [
             (partition.topic, partition.partition)
             for partition in state.partitions.difference(partitions)
@@ -363,9 +368,10 @@ class MarkerSender:
                 broker_id = kind_of(topic.configs).marker_broker(info, self._node_id)
                 by_leader.setdefault(broker_id, []).append(partition)
             elif self._view.version >= state.cluster_version:
-                # The view is at least as new as the transaction's partitions, so it is not behind.
+                # The view is new enough to have known the topic, so the topic has been deleted.
                 deleted.append(partition)
             else:
+                # The view may not have the topic yet, so the partition is retried.
                 by_leader.setdefault(NO_LEADER, []).append(partition)
         failed = dict.fromkeys(by_leader.pop(NO_LEADER, ()), ErrorCode.leader_not_available)
         last_ended = LastEnded(state.last_ended)
@@ -384,6 +390,7 @@ class MarkerSender:
                 elif result.ended is not None:
                     ended[partition] = result.ended
         if deleted and self._local.coordinated:
+            # Coordinated partitions take markers even while their topic is in the trash.
             trash_results = await self._local.coordinated.end_in_deleted(
                 _request(state, {}), deleted
             )
@@ -392,6 +399,7 @@ class MarkerSender:
                 for tip, result in trash_results.items()
                 if result.code not in _NOT_RETRIED
             }
+        # The marker is remembered for the deleted partitions, in case they return from the trash.
         missed = Missed(
             state.marker_producer._replace(epoch=state.batch_epoch),
             state.phase is TransactionPhase.PREPARE_COMMIT,

@@ -74,7 +74,8 @@ class TransactionalOffsets:
         The caller must read the committed offsets after this call, not before.
         """
         with coordinator_errors():
-            # A partition's previous owner may have passed validation with a write that is still in flight.
+            # Taking the group's lock waits for the offset writes in flight. A partition's previous
+            # owner may have passed validation with such a write, which the result must include.
             async with self._groups.writing(group_id):
                 pass
             return await self._log.pending_offsets(group_id)

@@ -75,6 +75,7 @@ def initialize(
         return replace(
             _prepare_with_bump(current, Phase.PREPARE_ABORT, spare_id), previous_producer=expected
         )
+    # Of the three accepted identities, this leaves the previous one: the bump has happened already.
     is_retry = expected not in (NO_PRODUCER, current.producer)
     return replace(
         current,
@@ -143,9 +144,10 @@ def end(
         and producer not in (NO_PRODUCER, current.producer)
     ):
         if current.phase is Phase.EMPTY or (commit and current.timed_out):
+            # An InitProducerId bumped the epoch, or a timeout aborted what it wants to commit.
             raise TransactionError(ErrorCode.producer_fenced)
         if current.phase in (prepared, completed):
-            return current
+            return current  # The transaction has the requested outcome already.
         raise TransactionError(ErrorCode.invalid_txn_state)
     current = owned_by(current, producer)
     if bump_epoch:
@@ -156,7 +158,7 @@ def end(
             current, phase=prepared, marker_producer=producer, previous_producer=producer
         )
     elif current.phase is completed:
-        return current
+        return current  # This is a retry in protocol version 1.
     raise TransactionError(ErrorCode.invalid_txn_state)
 
 
@@ -181,6 +183,7 @@ def complete(current: Transaction, ended: Mapping[TopicIdPartition, Ended | Miss
     return replace(
         current,
         phase=COMPLETED[current.phase],
+        # The previous identity is kept, to recognize retries, only if the epoch was bumped.
         previous_producer=NO_PRODUCER if previous == current.producer else previous,
         marker_producer=NO_PRODUCER,
         decided_epoch=0,
@@ -196,8 +199,9 @@ def with_own_epoch(prepared: Transaction) -> Transaction:
     That epoch distinguishes its markers from the producer's earlier ones, so a cluster manifest can
     record the outcome at once.
 
-    The upper half of the epochs is reserved for takeovers by another coordinator. There the
-    transaction is returned unchanged, and each manifest first waits a second for the markers.
+    The epochs above `_LAST_OWN_EPOCH` are reserved for takeovers by another coordinator. Once the
+    id has reached that limit, the transaction is returned unchanged. Each manifest must then first
+    wait a second for the markers.
     """
     if (epoch := prepared.coordinator_epoch + 1) > _LAST_OWN_EPOCH:
         return prepared

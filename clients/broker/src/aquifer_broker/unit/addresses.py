@@ -48,6 +48,7 @@ def worker_configs(config: BrokerConfig) -> list[BrokerConfig]:
     """
     bound = _addresses(config, _LISTENERS, config.listeners, _LOG_LISTENER)
     advertised = _addresses(config, _ADVERTISED, config.advertised_listeners, _LOG_ADVERTISED)
+    # Two ports can collide if their hosts are the same. A bound wildcard host matches every host.
     _check_ports(
         bound, config.workers, lambda hosts: len(hosts) == 1 or bool(hosts & _WILDCARD_HOSTS)
     )
@@ -86,7 +87,8 @@ def _check_ports(
             remedy = f"{WORKERS}={workers} needs as many consecutive ports; use {_MAX_PORT - workers + 1} or lower"
             raise refusal(address.key, address.text(), remedy)
     for low, high in combinations(fixed, 2):
-        # Equal ports stay equal, so they work or fail as in a single broker.
+        # Two equal ports are not refused. They are equal in every worker, and so work or fail just
+        # as they would in a single broker.
         if 0 < high.port - low.port < workers and is_one_host({low.host, high.host}):
             remedy = (
                 f"with {WORKERS}={workers}, {low.text()} takes the ports up to {low.port + workers - 1};"

@@ -34,9 +34,9 @@ def fork_workers(config: BrokerConfig) -> Worker:
 
     The parent never returns: it supervises the workers, and exits when the unit has stopped.
 
-    The parent holds the scratch space in `log.dirs`, and gives each worker a folder in it. So no
-    other broker can use the space, and a start removes what an earlier unit of any size has left.
-    Without `log.dirs`, each worker makes a temporary directory.
+    The parent holds the scratch space in `log.dirs`, and gives each worker a folder in it. No other
+    broker can then use that space. It also lets a start remove all folders of an earlier run, even
+    if that run had more workers. Without `log.dirs`, each worker makes a temporary directory.
 
     Raises:
         InvalidConfigurationError: The ports or the log dirs cannot be used.

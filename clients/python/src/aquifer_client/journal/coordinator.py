@@ -60,12 +60,13 @@ class CoordinatorClient:
         self._lookups: RequestBatcher[None, None] = RequestBatcher(
             self._look_up, most_together=_MAX_WAITING
         )
-        self._markers = CallBatches(self._write_markers)
-        self._is_owner_known = False
-        self._address = ""
+        self._markers = CallBatches(self._write_markers)  # Joins concurrent requests into one call.
+        self._is_owner_known = False  # If False, the next call looks the owner up first.
+        self._address = ""  # The address to which `_owner` is connected.
         self._owner: CoordinatorServiceClient | None = None
-        self._failed_s = -inf
+        self._failed_s = -inf  # The monotonic time of the last failed call.
         self._overdue_calls: set[object] = set()
+        # The task that keeps looking the owner up while any call is overdue.
         self._watch: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
@@ -154,8 +155,9 @@ class CoordinatorClient:
             forgotten=forgotten,
             max_wait_ms=int(max_wait_s * 1000),
         )
-        # Long polls share a stream, whose caller is identified only when the stream starts. A new
-        # owner knows no session, so a session is opened by a call of its own, which is checked again.
+        # Long polls share one stream, and the server checks the caller's identity only when that
+        # stream starts. A request that opens a session, as is needed with each new owner, therefore
+        # goes as a separate call, so that the identity is checked again.
         is_poll = max_wait_s > 0 and not opens
         response = await self._call(
             lambda owner: (

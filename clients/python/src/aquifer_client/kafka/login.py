@@ -67,15 +67,17 @@ def _with_inlined_stores(properties: dict[str, str]) -> dict[str, str]:
     trust, identity = stores.Trust.take(properties), stores.Identity.take(properties)
     if os.path.isdir(trust.location):
         raise invalid(stores.TRUSTSTORE, "is a folder, which a link cannot store; name one file")
-    ca_file_pem = trust.location and certificates_in_text(
-        stores.TRUSTSTORE, _text(stores.TRUSTSTORE, trust.location)
-    )
+    ca_file_pem = ""
+    if trust.location:
+        ca_file_pem = certificates_in_text(
+            stores.TRUSTSTORE, _text(stores.TRUSTSTORE, trust.location)
+        )
     key_pem = identity.key_pem or _text(stores.KEY_FILE, identity.key_file)
     inlined = {
         stores.CERTIFICATES: trust.pem or ca_file_pem,
         stores.CHAIN: identity.chain_pem or _text(stores.KEYSTORE, identity.chain_file),
         stores.KEY: key_pem,
-        "ssl.key.password": key_pem and identity.password,
+        "ssl.key.password": identity.password if key_pem else "",
     }
     return properties | {key: value for key, value in inlined.items() if value}
 

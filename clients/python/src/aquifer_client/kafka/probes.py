@@ -58,11 +58,13 @@ def samples(pattern: str) -> dict[str, bool]:
     """Returns a name to probe for each `|` alternative of a regular expression.
 
     A literal alternative gives itself, and maps to True. Any other gives its literal prefix
-    followed by `SAMPLE`, and maps to False. An empty alternative gives no name.
+    followed by `SAMPLE`, and maps to False. An empty alternative gives no name. For example,
+    `orders|app-.*` gives `{"orders": True, "app-aquifer-link-probe": False}`.
     """
-    parts = list(alternatives(pattern))[:_MAX_NAMES]
-    return {
-        part.start if part.is_name else part.start + SAMPLE: part.is_name
-        for part in parts
-        if part.start or not part.is_name
-    }
+    names: dict[str, bool] = {}
+    for part in list(alternatives(pattern))[:_MAX_NAMES]:
+        if not part.is_name:
+            names[part.start + SAMPLE] = False
+        elif part.start:
+            names[part.start] = True
+    return names

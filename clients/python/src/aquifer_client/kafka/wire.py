@@ -80,7 +80,8 @@ class Connections[L: Login]:
             UnauthenticatedError: the login or the broker's certificate was refused.
             UnsupportedError: the broker is too old.
         """
-        # A broker closes an expired SASL session at its next request, without serving it.
+        # A cached OAuth token can expire at any time. So can the SASL session of an open connection,
+        # which the broker then closes at the next request, without serving that request.
         login_may_have_expired = self._tokens or (
             "SASL" in self.security.protocol and self._pool.is_open(address)
         )
@@ -91,6 +92,7 @@ class Connections[L: Login]:
                 if not login_may_have_expired:
                     raise
                 if self._tokens and not isinstance(error, CLOSED_ERRORS):
+                    # The broker has refused the token, so the second attempt needs a new one.
                     self._tokens.discard()
             return await self._send(address, request, fields)
 
@@ -114,9 +116,9 @@ class Connections[L: Login]:
     def _explaining_errors(self, address: Address) -> Iterator[None]:
         """Converts the errors of aiokafka, TLS and sockets into Aquifer's, with a cause and a remedy."""
         where = f"broker at {address_text(address)}"
-        or_property, tls_ca_or = (
-            (" or --property", "--tls-ca or ") if self._has_login_options else ("", "")
-        )
+        # The remedies mention these two options only if the command has them.
+        or_property = " or --property" if self._has_login_options else ""
+        tls_ca_or = "--tls-ca or " if self._has_login_options else ""
         closed = UnavailableError(
             f"{where}: it closed the {self.security.protocol} connection; if its listener uses another"
             f" protocol or needs a login, set that with --command-config{or_property}",
@@ -139,7 +141,8 @@ class Connections[L: Login]:
             ) from error
         except (ssl.SSLError, *CLOSED_ERRORS) as error:
             silent = UnreachableError(f"{where}: it is silent; check its host and the network")
-            raise (silent if isinstance(error.__cause__, TimeoutError) else closed) from error
+            has_timed_out = isinstance(error.__cause__, TimeoutError)
+            raise (silent if has_timed_out else closed) from error
         except TimeoutError as error:
             raise UnreachableError(
                 f"{where}: no response in {self._timeout_s:g} s; {self._if_silent}",

@@ -62,20 +62,25 @@ def fetch_token(login: OAuthLogin, timeout_s: float) -> Token:
             ENDPOINT,
             "gives no access token; set it to the provider's token endpoint, or a file with only the token",
         )
-    exp_claim = _finite_number(_claims(value).get("exp"))
-    # The shortest positive lifetime counts. Unlike the `exp` claim, `expires_in` holds even if this
-    # machine's clock is ahead of the provider's.
-    lifetimes = [
-        seconds
-        for seconds in (expires_in_s, exp_claim and exp_claim - now)
-        if seconds and seconds > 0
-    ]
+    lifetime_s = _lifetime_s(value, expires_in_s, now)
+    return Token(value=value, received_at=now, expires_at=now + lifetime_s)
+
+
+def _lifetime_s(token: str, expires_in_s: float | None, now: float) -> float:
+    """Returns for how long a token may be used, or raises `UnauthenticatedError` if it has expired.
+
+    The lifetime comes from the provider's `expires_in` or the token's `exp` claim, whichever is
+    shorter. A claim in the past is ignored if `expires_in` is positive, because this machine's clock
+    may be ahead of the provider's.
+    """
+    exp_claim = _finite_number(_claims(token).get("exp"))
+    until_exp_s = exp_claim - now if exp_claim else None
+    lifetimes = [seconds for seconds in (expires_in_s, until_exp_s) if seconds and seconds > 0]
     if exp_claim and not lifetimes:
         raise UnauthenticatedError(
             f"the token from {ENDPOINT} has expired; renew it, or correct the clock"
         )
-    lifetime_s = min(*lifetimes or [_UNKNOWN_LIFETIME_S], _LONGEST_LIFETIME_S)
-    return Token(value=value, received_at=now, expires_at=now + lifetime_s)
+    return min(min(lifetimes, default=_UNKNOWN_LIFETIME_S), _LONGEST_LIFETIME_S)
 
 
 def unavailable(login: OAuthLogin, cause: str) -> UnavailableError:
@@ -113,25 +118,25 @@ def _ask(login: OAuthLogin, timeout_s: float) -> dict[str, Any]:
     if status in (408, 429) or status >= 500:
         raise unavailable(login, f"it answered with HTTP {status}")
     if status in (400, 401, 403):
-        reasons = [str(answer[key]) for key in ("error", "error_description") if key in answer]
-        text = ": ".join(reasons) or f"HTTP {status}"
-        # The provider's text may echo the secret, in any form in which it was sent.
-        for secret in (
-            _basic_credentials(login),
-            quote_plus(login.client_secret),
-            login.client_secret,
-        ):
-            text = text.replace(secret, HIDDEN)
-        hint = (
-            ""
-            if login.encodes or quote_plus(login.client_secret) == login.client_secret
-            else ", or set sasl.oauthbearer.header.urlencode=true"
-        )
-        raise UnauthenticatedError(
-            f"{_provider(login)}: it refused the client ({shortened(text)}); check the client id, "
-            f"secret and scope{hint}"
-        )
+        raise _refusal(login, status, answer)
     raise invalid(ENDPOINT, f"answers with HTTP {status}; set it to the provider's token endpoint")
+
+
+def _refusal(login: OAuthLogin, status: int, answer: dict[str, Any]) -> UnauthenticatedError:
+    """Returns the error for a provider that has refused the client, with the provider's reason."""
+    reasons = [str(answer[key]) for key in ("error", "error_description") if key in answer]
+    text = ": ".join(reasons) or f"HTTP {status}"
+    # The provider's text may echo the secret, in any form in which it was sent.
+    for secret in (_basic_credentials(login), quote_plus(login.client_secret), login.client_secret):
+        text = text.replace(secret, HIDDEN)
+    has_special_characters = quote_plus(login.client_secret) != login.client_secret
+    hint = ""
+    if has_special_characters and not login.encodes:
+        hint = ", or set sasl.oauthbearer.header.urlencode=true"
+    return UnauthenticatedError(
+        f"{_provider(login)}: it refused the client ({shortened(text)}); check the client id, "
+        f"secret and scope{hint}"
+    )
 
 
 def _opener(login: OAuthLogin) -> urllib.request.OpenerDirector:

@@ -62,6 +62,7 @@ class OAuthLogin:
         url = _checked_url(unused.pop(ENDPOINT, ""))
         credentials = {}
         for name, option in (("id", "clientId"), ("secret", "clientSecret")):
+            # Java's property comes first, then librdkafka's, and then the JAAS option.
             key = f"{_PREFIX}client.credentials.client.{name}"
             fallback = unused.pop(f"{_PREFIX}client.{name}", "") or jaas.get(option, "")
             credentials[name] = (unused.pop(key, "") or fallback).strip()
@@ -78,6 +79,7 @@ class OAuthLogin:
             trust=Trust.take(tls_options),
             identity=Identity.take(tls_options),
         )
+        # The two `take` calls have removed the TLS options that they support.
         if unsupported := tls_options.keys() - {"ssl.protocol"}:
             raise invalid(
                 "sasl.jaas.config", f"has the unsupported option {min(unsupported)}; remove it"
@@ -111,7 +113,9 @@ def _checked_url(url: str) -> str:
         parts = urlsplit(url)
         is_web = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
         is_file = parts.scheme == "file" and parts.netloc in ("", "localhost")
-        if is_file or (is_web and "@" not in parts.netloc and re.fullmatch("[!-~]+", url)):
+        has_user = "@" in parts.netloc
+        is_printable_ascii = re.fullmatch("[!-~]+", url)
+        if is_file or (is_web and not has_user and is_printable_ascii):
             return url
     except ValueError:
         pass
@@ -133,10 +137,12 @@ def _take_extensions(
         if name.startswith(_EXTENSION)
     }
     listed = unused.pop(key, "")
-    extensions |= dict(
-        pair.strip().partition("=")[::2] for pair in listed.split(",") if pair.strip()
-    )
+    for pair in listed.split(","):
+        if pair.strip():
+            name, _, value = pair.strip().partition("=")
+            extensions[name] = value
     for name, value in extensions.items():
+        # The name `auth` is reserved for the token itself.
         if name == "auth" or not re.fullmatch("[A-Za-z]+=[ -~]+", f"{name}={value}"):
             raise invalid(
                 key if listed else "sasl.jaas.config",

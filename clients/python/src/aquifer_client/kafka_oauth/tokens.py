@@ -34,8 +34,8 @@ class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
         self._login = login
         self._lock = threading.Lock()
         self._token: Token | None = None
-        self._request: _Request | None = None
-        self._deadline = 0.0
+        self._request: _Request | None = None  # The latest request to the identity provider.
+        self._deadline = 0.0  # The monotonic time after which that request counts as hung.
 
     async def token(self, timeout_s: float = _TIMEOUT_S) -> str:
         """Returns a current token to aiokafka."""
@@ -79,14 +79,19 @@ class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
                 return fresh, 0.0
             if self._request is None or self._request.done() or time.monotonic() > self._deadline:
                 self._request, self._deadline = Future(), time.monotonic() + timeout_s
-                # From here on, a caller that gives up cannot cancel the future for the others.
-                self._request.set_running_or_notify_cancel()
-                arguments = (self._fetch, self._request, timeout_s)
-                # A daemon, so that an interrupt need not wait for the provider.
-                threading.Thread(
-                    target=contextvars.copy_context().run, args=arguments, daemon=True, name="oauth"
-                ).start()
-            return self._request, min(timeout_s, remaining_s / 2) if remaining_s > 0 else timeout_s
+                self._start_fetch(self._request, timeout_s)
+            wait_s = min(timeout_s, remaining_s / 2) if remaining_s > 0 else timeout_s
+            return self._request, wait_s
+
+    def _start_fetch(self, request: _Request, timeout_s: float) -> None:
+        """Starts a thread that gets a token, and completes `request` with it or with the error."""
+        # From here on, a caller that gives up cannot cancel the future for the others.
+        request.set_running_or_notify_cancel()
+        arguments = (self._fetch, request, timeout_s)
+        # The thread is a daemon, so that an interrupt need not wait for the provider.
+        threading.Thread(
+            target=contextvars.copy_context().run, args=arguments, daemon=True, name="oauth"
+        ).start()
 
     def _fetch(self, request: _Request, timeout_s: float) -> None:
         try:
@@ -103,7 +108,8 @@ class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
         has expired.
         """
         timeout_error = unavailable(self._login, f"no response in {timeout_s:g} s")
-        result, last_token = request.result() if request.done() else timeout_error, self._token
+        result = request.result() if request.done() else timeout_error
+        last_token = self._token
         if isinstance(result, Token):
             return result
         if (

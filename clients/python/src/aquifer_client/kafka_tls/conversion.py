@@ -43,7 +43,10 @@ def trusted_in_store(data: bytes, password: str) -> str:
 
 
 def identity_in_store(data: bytes, password: str, key_password: str, seal: str) -> tuple[str, str]:
-    """Returns the certificate chain and the private key of a JKS or PKCS12 key store, both as PEM text."""
+    """Returns the certificate chain and the private key of a JKS or PKCS12 key store, as PEM text.
+
+    The returned key is encrypted with the password `seal`.
+    """
     if data.startswith(jks.MAGIC):
         return _identity_in_jks(data, password, key_password or password, seal)
     with _opening("keystore"):
@@ -52,15 +55,10 @@ def identity_in_store(data: bytes, password: str, key_password: str, seal: str) 
         )
     if key is None or key_certificate is None:
         raise invalid(_KEYSTORE, f"has no key with a certificate; is it meant for {_TRUSTSTORE}?")
-    # The other certificates are in any order, and may be unrelated.
-    chain, by_subject = (
-        [key_certificate],
-        {
-            certificate.subject: certificate
-            for certificate in others
-            if certificate != key_certificate
-        },
-    )
+    # The other certificates are in any order and may be unrelated, so the chain is built by
+    # following each certificate to its issuer.
+    by_subject = {other.subject: other for other in others if other != key_certificate}
+    chain = [key_certificate]
     while issuer := by_subject.pop(chain[-1].issuer, None):
         chain.append(issuer)
     return _as_pem(chain), _encrypted_pem(key, seal)
@@ -100,7 +98,7 @@ def _identity_in_jks(data: bytes, password: str, key_password: str, seal: str) -
         ]
     if not keys:
         raise invalid(_KEYSTORE, f"has no key; is it meant for {_TRUSTSTORE}?")
-    if keys[1:]:
+    if len(keys) > 1:
         raise invalid(
             _KEYSTORE,
             "has several keys; copy one with"
@@ -115,11 +113,13 @@ def _identity_in_jks(data: bytes, password: str, key_password: str, seal: str) -
 def _refolded(text: str) -> bytes:
     """Restores the line breaks of PEM text.
 
-    Java joins a property's continued lines, and its own parser needs no line breaks.
+    A properties file loses them, because Java joins a property's continued lines. Java's PEM parser
+    accepts such text, but the parser used here does not.
     """
     blocks = []
     for label, body in _BLOCK.findall(text):
-        # Only the headers of a traditional encrypted key have a colon, and they need their lines.
+        # A colon means the header lines of a traditional encrypted key, so that body is kept as it
+        # is. Any other body is plain base64, and is folded into lines of 64 characters.
         lines = [body.strip()] if ":" in body else re.findall(".{1,64}", "".join(body.split()))
         blocks += [f"-----BEGIN {label}-----", *lines, f"-----END {label}-----"]
     return "\n".join(blocks).encode()

@@ -38,10 +38,7 @@ class Handshake:
         # `ssl.protocol` is validated but not used. In Java it only limits the newest version.
         if unused.pop("ssl.protocol", "").strip().upper() not in ("", "TLS", "SSL", *_VERSIONS):
             raise invalid("ssl.protocol", "must be TLSv1.2 or TLSv1.3")
-        names = {name.upper() for name in take_list(unused, _ENABLED)} or set(_VERSIONS)
-        versions = {version for name, version in _VERSIONS.items() if name in names}
-        if not versions or names - {*_VERSIONS, *_OLD_VERSIONS}:
-            raise invalid(_ENABLED, "must list TLSv1.2, TLSv1.3 or both")
+        versions = _take_versions(unused)
         suites = take_list(unused, _SUITES)
         ciphers = ":".join(suites)
         # The property has either Java's names of suites, or OpenSSL's colon-separated list.
@@ -75,11 +72,25 @@ class Handshake:
         return properties | {_SUITES: ciphers} if ciphers else properties
 
 
+def _take_versions(unused: dict[str, str]) -> set[ssl.TLSVersion]:
+    """Returns the versions in `ssl.enabled.protocols`, and removes that property from `unused`.
+
+    The default is TLS 1.2 and 1.3. Older versions may be listed too, but are never offered.
+    """
+    names = {name.upper() for name in take_list(unused, _ENABLED)} or set(_VERSIONS)
+    versions = {version for name, version in _VERSIONS.items() if name in names}
+    unknown_names = names - {*_VERSIONS, *_OLD_VERSIONS}
+    if not versions or unknown_names:
+        raise invalid(_ENABLED, "must list TLSv1.2, TLSv1.3 or both")
+    return versions
+
+
 def _versions_with(suites: list[str], ciphers: str) -> set[ssl.TLSVersion]:
     """Returns the TLS versions for which Java's `suites` include a usable suite.
 
-    `ciphers` is OpenSSL's list of the TLS 1.2 suites among them. This client cannot restrict the
-    suites of TLS 1.3, so a list that allows some of those but not the weakest is refused.
+    `ciphers` is OpenSSL's list of the TLS 1.2 suites among them. With TLS 1.3, this client always
+    offers all suites, including the weakest. So if `suites` has TLS 1.3 suites but not the weakest
+    one, the client cannot honour the list, and raises `InvalidConfigurationError`.
     """
     versions = {ssl.TLSVersion.TLSv1_2} if ciphers else set()
     if _SUITES_1_3.isdisjoint(suites):

@@ -78,11 +78,13 @@ class Trust:
         return _non_empty({"ssl.ca.location": self.location, "ssl.ca.pem": self.pem})
 
     def _anchors(self) -> bytes:
-        """Returns, as PEM, the trusted CAs whose own issuers are not trusted, each marked as trusted for servers.
+        """Returns, as PEM, the intermediate CAs that are in the trust store without their issuer.
 
-        The mark is the one that `openssl x509 -addtrust` adds. librdkafka cannot allow partial
-        chains, so only this mark lets a chain end at such a CA, and it reads the mark only from a
-        file. The result is empty for a folder or the system's CAs.
+        librdkafka normally requires a chain to end at a root CA. It accepts an intermediate CA only
+        if that CA is marked as trusted for servers, as `openssl x509 -addtrust` does. So each
+        returned CA has this mark, which librdkafka reads only from a file.
+
+        The result is empty for a folder or the system's CAs.
         """
         if not (self.pem or os.path.isfile(self.location)):
             return b""
@@ -117,17 +119,11 @@ class Identity:
         If the chain and key are only in PEM files, the result names those files. Otherwise both are
         converted to PEM text, and the key is encrypted with a new random password.
         """
-        location, key_file, chain, key, store_password, key_password = (
-            unused.pop(name, "")
-            for name in (
-                KEYSTORE,
-                KEY_FILE,
-                CHAIN,
-                KEY,
-                "ssl.keystore.password",
-                "ssl.key.password",
-            )
-        )
+        # The chain and the key can each be given as a file, or as PEM text in a property.
+        location, key_file = unused.pop(KEYSTORE, ""), unused.pop(KEY_FILE, "")
+        chain, key = unused.pop(CHAIN, ""), unused.pop(KEY, "")
+        store_password = unused.pop("ssl.keystore.password", "")
+        key_password = unused.pop("ssl.key.password", "")
         binary_store = _binary_store(unused, "keystore", location)
         if location and chain:
             raise invalid(CHAIN, f"cannot be used with {KEYSTORE}; remove one")
@@ -137,7 +133,7 @@ class Identity:
             )
         if chain and not (key or key_file):
             raise invalid(CHAIN, f"needs a key; set {KEY}")
-        if binary_store is None and not (chain or key):
+        if binary_store is None and not (chain or key):  # There are only PEM files, or nothing.
             if key_file:
                 # This checks the file's encoding, which OpenSSL's error would not mention.
                 read_pem(KEY_FILE, key_file)
@@ -211,7 +207,8 @@ def _binary_store(unused: dict[str, str], store: str, location: str) -> bytes | 
             f"is a JCEKS store; convert it with `keytool -importkeystore -srckeystore {shlex.quote(location)}"
             f" -srcstoretype JCEKS -destkeystore {store}.p12 -deststoretype PKCS12`",
         )
-    # Without its NULs, PEM in UTF-16 gets the error about its encoding, and not one about a damaged store.
+    # NULs are ignored so that a PEM file in UTF-16 is recognized as PEM. The user is then told
+    # about the wrong encoding, and not about a damaged store.
     if b"-----BEGIN " not in data.replace(b"\0", b""):
         return data
     read_pem(name, location)  # Raises if the file's encoding is wrong.

@@ -39,7 +39,8 @@ class ClockCheck:
         self._compared = asyncio.Event()
         self._is_skewed = False
         self._next_check_s = -inf
-        # The previous process of this name may have left a report.
+        # Whether the metadata service may have a report of a skew for this process. It starts as
+        # True, because the previous process of this name may have left one.
         self._may_have_report = True
         self._running = AsyncExitStack()
 
@@ -60,8 +61,8 @@ class ClockCheck:
     async def _check(self) -> None:
         """Compares the clocks and reports the result.
 
-        The comparison is skipped only if none is due, no skew is known, and there is no report to
-        clear.
+        While the clocks agree, they are compared only every `_AGREED_INTERVAL_S`. They are compared
+        in every call while there is a skew, or an earlier report of one may need to be cleared.
         """
         now_s = time.monotonic()
         if now_s < self._next_check_s and not (self._may_have_report or self.clock.skew_ms()):

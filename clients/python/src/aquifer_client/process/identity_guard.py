@@ -83,12 +83,11 @@ class IdentityGuard:
             return
         await self._refreshes.answer(None)
         own_identity, caller_cluster = self._identity.text, cluster_of(caller_identity)
-        if own_identity not in ("", caller_identity) and not (
-            caller_cluster != cluster_of(own_identity)
-            and self._is_neighbour
-            and await self._is_neighbour(caller_cluster)
-        ):
-            raise mismatch(self._service, own_identity, caller_identity)
+        if own_identity and own_identity != caller_identity:
+            if caller_cluster == cluster_of(own_identity):  # Another database of this cluster.
+                raise mismatch(self._service, own_identity, caller_identity)
+            if not (self._is_neighbour and await self._is_neighbour(caller_cluster)):
+                raise mismatch(self._service, own_identity, caller_identity)
         if len(self._admitted) >= _REMEMBERED:
             self._admitted.clear()
         self._admitted[caller_identity] = own_identity

@@ -57,10 +57,10 @@ async def present(
 
     Args:
         metadata: A channel to the metadata service, or a function that records a report.
+        peers: Knows this process's zone, and the services that it cannot reach.
         aliases: Further addresses under which the process is known.
-        on_too_old: Gets the error if the report is refused because the cluster level is above this
-            release's. A broker needs no such callback, because its claim and its registration are
-            refused too.
+        on_too_old: Gets the error if the report is refused because this release is too old for the
+            cluster level. A broker needs no such callback, because it cannot register then either.
         waits: Returns the process's load, apart from `busy`, which is measured here.
     """
     process_id, addresses = secrets.randbits(63), await own_addresses(address)
@@ -118,7 +118,7 @@ async def serving(
             waits=waits,
         )
         if metadata
-        else LoadMeter(service),
+        else LoadMeter(service),  # `present` has a meter of its own.
     ):
         yield server
 

@@ -29,10 +29,14 @@ def read_files(floor: int, files: Iterable[WalFileId]) -> pb.ReadWalFiles:
 
 
 def is_late(file: WalFileId, rebuilds: Sequence[pb.ListReadWalFilesResponse]) -> bool:
-    """Returns whether the file is missing from the record of the latest rebuild that should have read it.
+    """Returns whether a rebuild should have read the file, but did not.
 
-    A rebuild should have read a file that is above the rebuild's floor and was written before it,
-    which a broker epoch below the rebuild's version shows. `rebuilds` has the latest first.
+    A rebuild should have read the file if the file is above the rebuild's floor, and was written
+    before the rebuild. The file was written before if its broker epoch is below the rebuild's
+    version. Only the latest such rebuild counts; `rebuilds` has the latest first.
+
+    A rebuild's record lists the files that it has read as *runs*. A run is a range of consecutive
+    sequence numbers of one broker.
     """
     for rebuild in rebuilds:
         if 0 < file.broker_epoch < rebuild.version and file.epoch > rebuild.read_files.floor:

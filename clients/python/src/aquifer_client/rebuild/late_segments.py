@@ -22,8 +22,10 @@ def late_segments(
 ) -> set[str]:
     """Returns the ids of the late segments.
 
-    A segment is late if metadata does not know it and a rebuild has reassigned some of its offsets.
-    It is exempt if no other segment holds all of its offsets below the reassigned ones.
+    A segment is late if metadata does not know it, a rebuild has reassigned some of its offsets,
+    and other segments hold all its offsets below the reassigned ones. For example, suppose that a
+    segment has offsets 100 to 199, and a rebuild has reassigned those from 150 on. The segment is
+    late if other segments hold 100 to 149. Otherwise it is still needed for those offsets.
 
     Args:
         stored: The partition's segments in the store.
@@ -35,15 +37,18 @@ def late_segments(
     epochs = {(entry.epoch, entry.start_offset) for entry in lineage} or {
         pair for segment in complete for pair in segment.segment_leader_epochs.items()
     }
+    # Leader epoch -> its lowest start offset, for the epochs that are high enough to follow a jump.
     starts_after_rebuild: dict[int, int] = {}
     for epoch, start in sorted(epochs):
         if epoch >= EPOCH_GAP:
             starts_after_rebuild.setdefault(epoch, start)
     if not starts_after_rebuild:
         return set()
+    # The candidates by segment id, each with its offsets that were not reassigned.
     offsets_below_reassigned: dict[str, range] = {}
     for segment in (segment.metadata for segment in stored):
-        # The rebuild may not have known the segment's epoch, so the jump can be less than `EPOCH_GAP`.
+        # An epoch far above the segment's is from a later rebuild. Half of `EPOCH_GAP` counts as
+        # far, because the rebuild may have jumped from an older epoch than the segment's.
         min_rebuilt_epoch = max(segment.segment_leader_epochs, default=0) + EPOCH_GAP // 2
         reassigned_from = min(
             (start for epoch, start in starts_after_rebuild.items() if epoch >= min_rebuilt_epoch),

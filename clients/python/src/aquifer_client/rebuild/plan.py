@@ -140,6 +140,11 @@ def plan_partition(
 ) -> list[PlannedSegment]:
     """Plans an action for each of the stored segments of one partition, in the order of their start offsets.
 
+    It first sets the late segments aside. `choose_segments` then picks, from the segments that are
+    finished or could be, those that make up the log. Finally each stored segment gets its action.
+    A *second copy* is an unfinished segment, other than a rewrite, whose offsets other chosen
+    segments have in the same leader epochs.
+
     Args:
         stored: the partition's segments in the store.
         known: the partition's segments in metadata.
@@ -150,12 +155,14 @@ def plan_partition(
     rows = {row.segment_id.id: row for row in known}
     finished_rows = [row for row in known if row.state == FINISHED]
     if offline:
+        # A backup may have rows of segments that have since been deleted from the store.
         stored_ids = {segment.metadata.segment_id.id for segment in stored}
         finished_rows = [row for row in finished_rows if row.segment_id.id in stored_ids]
     late_ids = (
         set() if lineage is None else late_segments(stored, finished_rows, rows.keys(), lineage)
     )
-    # The stored segments that this rebuild could finish.
+    # This rebuild could finish the stored segments without a row. If it is offline, it could also
+    # finish those whose copy was only started.
     unfinished = [
         segment.metadata
         for segment in stored
@@ -187,12 +194,13 @@ def plan_partition(
         elif segment_id not in choice.used and segment_id in unfinished_ids:
             action = _action_for_unused(segment, choice, has_row=row is not None)
         elif is_second_copy and offline and without(offsets, [*accepted, *unaccepted]) == offsets:
-            # Retiring needs an offline rebuild, which alone knows that the other copies are stored.
-            # It also needs offsets without a gap, because a copy that spans a gap lacks the records there.
+            # A second copy is deleted only under two conditions. The rebuild must be offline,
+            # because only then is it known that the other copies are stored. And the offsets must
+            # not overlap a gap, because another copy that spans a gap lacks the records there.
             action = Action.RETIRE
         elif row is not None:
-            # Metadata retires a finished segment when its replacement is finished, and a running
-            # manager completes its own copies.
+            # A segment with a row is left alone unless its copy was abandoned. Metadata itself
+            # retires a segment that gets replaced, and a running manager finishes its own copies.
             action = (
                 Action.KNOWN if segment.missing_keys else _action_for_known(row, now_ms, offline)
             )
@@ -241,8 +249,9 @@ def _action_for_unused(
 ) -> Action:
     """Returns the action for a stored segment that `choice` does not use.
 
-    Unless it is awaited or held, the segment is redundant. It is skipped if it is a broker's
-    incomplete copy without a row, and otherwise retired.
+    If `choice` neither awaits nor holds the segment, the used segments have all its offsets. The
+    segment is then retired, which records it for deletion. The exception is an incomplete copy by a
+    broker that has no row: that copy is only skipped, and a scrub deletes it.
     """
     segment_id = stored.metadata.segment_id.id
     if segment_id in choice.awaited:
@@ -286,6 +295,8 @@ def _copied_again(segments: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> s
     for segment in sorted(segments, key=lambda copy: (-copy.event_timestamp_ms, -copy.end_offset)):
         starts = _lineage(segment.segment_leader_epochs, segment.start_offset, segment.end_offset)
         bounds = pairwise([*starts.values(), segment.end_offset + 1])
+        # `epochs` has this segment's offsets by leader epoch. The segment is covered if, in every
+        # epoch, nothing remains of those offsets without the ones of newer copies.
         epochs = {epoch: range(*offsets) for epoch, offsets in zip(starts, bounds, strict=True)}
         if epochs and not any(without([epochs[epoch]], later[epoch]) for epoch in epochs):
             covered.add(segment.segment_id.id)

@@ -49,8 +49,10 @@ def choose_segments(
 ) -> Choice:
     """Chooses which of a partition's segments to use, to await and to hold.
 
-    A segment replaces others only if its data is stored. No segment is used that could bring back a
-    deleted key.
+    The *used* segments are the newest generations that are complete and cannot bring back a deleted
+    key. An incomplete segment is *awaited* if no used segment overlaps it, so that its offsets are
+    not assigned again. Any other unusable segment is *held*, which leaves it in the store, if the
+    used segments lack some of its offsets.
 
     Args:
         stored: The partition's segments in the store.
@@ -63,7 +65,7 @@ def choose_segments(
     messages = {segment.segment_id.id: segment for segment in (*finished, *new)}
     incomplete = {segment.metadata.segment_id.id for segment in stored if segment.missing_keys}
     if not incomplete and not any(message.HasField("rewrite") for message in messages.values()):
-        return Choice(used=messages.keys())
+        return Choice(used=messages.keys())  # All are complete, and none replaces another.
     # A segment's manifest has more detail than its row in the database.
     messages |= {segment.metadata.segment_id.id: segment.metadata for segment in stored}
     everything = {
@@ -84,6 +86,7 @@ def choose_segments(
             for segment_id in (unserved.keys() & incomplete) - unsafe
         }
         awaited = _sole_holders(arriving, used | served_without_data) if offline else {}
+        # These segments are usable too, but later generations replace them.
         spare = _except(candidates, incomplete | unsafe | used.keys())
         if not (
             newly_unsafe := _unsafe(used | served_without_data | awaited, spare, served, everything)
@@ -121,9 +124,11 @@ def _sole_holders(incomplete: _Segments, taken: _Segments) -> _Segments:
 def _passed_by_compaction(
     new: _Segments, candidates: _Segments, accepted: Sequence[range], *, offline: bool
 ) -> set[str]:
-    """Returns the ids of the new segments that lie in an accepted gap and before the end of a compacted segment.
+    """Returns the ids of the new segments that were missing while compaction went past them.
 
-    Such a segment may have a key that compaction has erased meanwhile.
+    Such a segment lies in an accepted gap, and one of the `candidates` is compacted and ends after
+    it. That compaction may have erased a tombstone without seeing the key's value in the missing
+    segment. Using the segment would then bring the deleted key back.
 
     Normally any overlap with a gap counts. An offline rebuild counts only segments that lie wholly
     in gaps, because one that merely reaches into a gap may have been tiered after the loss.
@@ -144,9 +149,10 @@ def _passed_by_compaction(
 def _unsafe(log: _Segments, spare: _Segments, served: set[str], everything: _Segments) -> set[str]:
     """Returns the ids of segments to take out of `log` because a value may have outlived its tombstone.
 
-    It handles the first such value, and returns an empty set if the log is consistent. The later
-    segments that lack the tombstone are taken out if `spare` can replace them; otherwise the
-    segment with the value is. A served segment is never taken out.
+    A conflict is a segment that may have a value, together with later segments from which
+    compaction may have erased that value's tombstone. Only the first conflict is resolved, and the
+    result is empty if there is none. The later segments are taken out if `spare` has their offsets.
+    Otherwise the segment with the value is taken out. A served segment is never taken out.
 
     Args:
         spare: The usable segments that `log` does not use, which are of earlier generations.
@@ -169,12 +175,12 @@ def _unsafe(log: _Segments, spare: _Segments, served: set[str], everything: _Seg
             for other_id, other in with_erasures.items()
             if has_outlived(segment, other, unused_compacted)
         }
-        if segment_id in served:
+        if segment_id in served:  # The segment with the value must stay.
             lacking_tombstone -= served
         elif lacking_tombstone & served or any(
             _lacks(spare, log[other_id]) for other_id in lacking_tombstone
         ):
-            return {segment_id}
+            return {segment_id}  # Some of the later segments must stay, or cannot be replaced.
         if lacking_tombstone:
             return lacking_tombstone
     return set()

@@ -57,7 +57,11 @@ class BrokerLogClient(ServiceClient):
     async def find_wal_offsets(
         self, partition: TopicIdPartition, files: Iterable[str]
     ) -> tuple[list[str], list[range]]:
-        """Returns the WAL files that a log refers to, and the offsets that it has in `files`."""
+        """Returns a list of WAL files and a list of offset ranges, of which only one is filled.
+
+        If `files` is empty, the first lists the WAL files that the log refers to. Otherwise the
+        second lists the log's offsets that are in `files`.
+        """
         response = await self._find_wal_offsets(
             topic_id_partition=tip_to_pb(partition), files=files
         )

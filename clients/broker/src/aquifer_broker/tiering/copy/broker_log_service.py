@@ -50,7 +50,12 @@ class BrokerLogs:
         storage: RemoteStorageManager,
         diskless_segment_ms: int | None = None,
     ) -> None:
-        """`hosted` returns the partition with exactly this topic id, if it is hosted here."""
+        """`hosted` returns the partition with exactly this topic id, if it is hosted here.
+
+        The public callables below are hooks that do nothing until the broker's start-up replaces
+        them. `wait_settled` waits, up to a timeout, for changes to the hosted partitions to be
+        applied. Each of the others supplies the response of one BrokerLogService call.
+        """
         self._hosted = hosted
         self._diskless_segment_ms = diskless_segment_ms
         self._storage = storage
@@ -186,7 +191,8 @@ def _describe(
 ) -> LogDescription:
     """Describes a log for the manager, with the segments that may be copied if the query asks.
 
-    If the start of an open transaction has been deleted, only segments before it are listed.
+    If an open transaction begins among the deleted records, which the trash keeps, only the
+    segments that end before the transaction's first offset are listed.
     """
     log, offsets = hosted.log, hosted.log.offsets
     segments: Sequence[RolledSegment] = ()

@@ -38,6 +38,10 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         led: LedPartitions | None = None,
         incarnation: Callable[[], str] = str,
     ) -> None:
+        """`incarnation` returns the id under which this broker registers with the manager.
+
+        Without `usages` or `led`, the calls that need them fail with UNIMPLEMENTED.
+        """
         self._incarnation = incarnation
         self._led = led
         self._logs = logs
@@ -94,10 +98,8 @@ class BrokerLogServicer(BrokerLogServiceServicer):
 
         If the request names no files, it lists the files that the partition refers to instead.
         """
-        led, where = (
-            await self._require_led(context),
-            convert.tip_from_pb(request.topic_id_partition),
-        )
+        led = await self._require_led(context)
+        where = convert.tip_from_pb(request.topic_id_partition)
         log = led.diskless_log(where)
         await log.load()
         if not request.files:
@@ -117,19 +119,17 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         The request may narrow that to one topic, or one partition.
         """
 
-        def is_meant(transaction: OpenTransaction) -> bool:
-            return (
-                transaction.producer_id == request.producer_id
-                and request.topic in ("", transaction.partition.topic)
-                and (
-                    not request.HasField("partition")
-                    or request.partition == transaction.partition.partition
-                )
-            )
+        def matches_request(transaction: OpenTransaction) -> bool:
+            if transaction.producer_id != request.producer_id:
+                return False
+            if request.topic and request.topic != transaction.partition.topic:
+                return False
+            if request.HasField("partition"):
+                return request.partition == transaction.partition.partition
+            return True
 
-        ended = await (await self._require_led(context)).hanging.end(
-            is_meant, commit=request.commit
-        )
+        led = await self._require_led(context)
+        ended = await led.hanging.end(matches_request, commit=request.commit)
         return pb.EndHangingTransactionsResponse(partitions=map(convert.tip_to_pb, ended))
 
     async def _require_led(self, context: Context) -> LedPartitions:

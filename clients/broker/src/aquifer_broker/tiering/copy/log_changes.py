@@ -47,26 +47,34 @@ class LogChangeFeed:
 
         A cursor that is malformed, or from another feed, lists all logs.
         """
+        self._number_new_changes()
+        seen_version = self._version_in(cursor)
+        # Searching from the newest end visits only the logs that have changed since the cursor.
+        newest_first = list(
+            takewhile(lambda tip: self._versions[tip] > seen_version, reversed(self._versions))
+        )
+        page = list(reversed(newest_first[-_CHANGES_PER_PAGE:]))
+        last_version = self._versions[page[-1]] if page else self._version
+        still_hosted = filter(None, map(self._hosted, page))
+        return LogChanges(
+            changes=tuple(map(_change_of, still_hosted)),
+            cursor=f"{self._id} {last_version}",
+            has_more=len(page) < len(newest_first),
+        )
+
+    def _number_new_changes(self) -> None:
+        """Gives a new version to each tiered log that has changed since the last call."""
         for tip in self._logs.take():
-            self._versions.pop(tip, None)
+            self._versions.pop(tip, None)  # Inserting it again moves it to the end.
             if _is_tiered_here(self._hosted(tip)):
                 self._version += 1
                 self._versions[tip] = self._version
+
+    def _version_in(self, cursor: str) -> int:
+        """Returns a cursor's version, or 0 if the cursor is malformed or from another feed."""
         feed_id, _, version_text = cursor.partition(" ")
-        seen_version = (
-            int(version_text)
-            if feed_id == self._id and version_text.isdecimal() and len(version_text) < 20
-            else 0
-        )
-        newest_first = list(
-            takewhile(lambda item: item[1] > seen_version, reversed(self._versions.items()))
-        )
-        page = dict(reversed(newest_first[-_CHANGES_PER_PAGE:]))
-        return LogChanges(
-            changes=tuple(map(_change_of, filter(None, map(self._hosted, page)))),
-            cursor=f"{self._id} {max(page.values(), default=self._version)}",
-            has_more=len(page) < len(newest_first),
-        )
+        is_valid_number = version_text.isdecimal() and len(version_text) < 20
+        return int(version_text) if feed_id == self._id and is_valid_number else 0
 
 
 def layout_of(partition: Partition) -> int:

@@ -43,8 +43,9 @@ class LogUsages:
     async def pages(self, topic: str) -> AsyncIterator[pb.ListLogUsageResponse]:
         """Yields the usage of the logs of one topic, or of all topics if `topic` is empty.
 
-        There is always at least one page, and other work runs between pages. When all topics are
-        listed, the first page also has the broker's recent traffic.
+        Topics in the trash, which have no clients, are left out. There is always at least one page,
+        and other work runs between pages. When all topics are listed, the first page also has the
+        broker's recent traffic.
         """
         logs = [
             partition.log
@@ -53,15 +54,11 @@ class LogUsages:
             and partition.log.config.presence.has_clients
         ]
         cached_share = self._cached_share()
-        log_dirs = {log.log_dir for log in logs if isinstance(log, PartitionLog)}
-        log_dirs = log_dirs or {path for path, _, online in self._logs.log_dir_states() if online}
-        is_nearly_full = await on_disk(
-            lambda: any(space_of(log_dir).spare_bytes < 0 for log_dir in log_dirs)
-        )
+        is_nearly_full = await self._is_disk_nearly_full(logs)
         for start in range(0, len(logs) or 1, _PAGE_LOGS):
             page = pb.ListLogUsageResponse(wal_limits=self._wal_limits)
             page.is_disk_nearly_full = is_nearly_full
-            is_first_page_of_all_topics = not (start or topic)
+            is_first_page_of_all_topics = start == 0 and not topic
             if is_first_page_of_all_topics:
                 _add_traffic(page.traffic)
             for log in logs[start : start + _PAGE_LOGS]:
@@ -69,6 +66,16 @@ class LogUsages:
                     self._add(page, log, cached_share)
             yield page
             await asyncio.sleep(0)
+
+    async def _is_disk_nearly_full(self, logs: Iterable[Log]) -> bool:
+        """Returns whether any directory that holds one of the logs is short of space.
+
+        If none of the logs is on disk, all online log directories are checked.
+        """
+        log_dirs = {log.log_dir for log in logs if isinstance(log, PartitionLog)}
+        if not log_dirs:
+            log_dirs = {path for path, _, online in self._logs.log_dir_states() if online}
+        return await on_disk(lambda: any(space_of(log_dir).spare_bytes < 0 for log_dir in log_dirs))
 
     def _cached_share(self) -> float:
         """Returns the size of the WAL cache per byte of the hosted logs' diskless segments.
@@ -82,7 +89,11 @@ class LogUsages:
         )
 
     def _add(self, page: pb.ListLogUsageResponse, log: Log, cached_share: float) -> None:
-        """Adds a log's usage to a page. Its disk bytes include its estimated part of the WAL cache."""
+        """Adds a log's usage to a page.
+
+        The log's disk bytes include its estimated part of the WAL cache, which is `cached_share`
+        bytes for each byte of its diskless segments.
+        """
         where, config = log.topic_id_partition, log.config
         added = page.logs.add(
             topic_id=str(where.topic_id),

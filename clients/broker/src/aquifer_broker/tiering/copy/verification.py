@@ -1,8 +1,9 @@
 """Makes sure that the store has a leader's log, before a conversion deletes the replicas.
 
-Metadata only says where to look. A segment counts once its objects were seen, and if it has the
-records that the leader has at its offsets. Replicas are compacted independently, so a mix of their
-segments could have a value without its tombstone.
+Metadata only says where to look. A remote segment is *good* if its objects are found in the store,
+and it has the same records as the leader at its offsets; otherwise it is *bad*. The records must be
+the leader's because replicas are compacted independently, so a mix of their segments could have a
+value without its tombstone.
 """
 
 import asyncio
@@ -59,8 +60,9 @@ class Verification:
     """The verification of one log in one leader epoch.
 
     A *pass* lists the remote segments, looks each up in the store, and has missing offsets copied
-    again. After a successful pass, `_seen_segments` counts the verified segments, and a later pass
-    may skip those that start below `_seen_below`.
+    again. After a successful pass, `_seen_segments` counts the verified segments. A later pass may
+    then be *partial*: it skips the segments that start below `_seen_below`. `_discarded` has the
+    bad segments that the manager has yet to delete.
 
     Attributes:
         offset: The offset that the current pass has reached, or the first offset that is lost.
@@ -88,10 +90,11 @@ class Verification:
         """
         delay_s = _RETRY_S
         while True:
-            # Only success restores these, so the pass after a failure or a cancellation is a full one.
+            # The two fields are cleared during the pass, and only a successful pass sets them again.
+            # So the pass after a failure or a cancellation skips no segments.
             seen_below, seen_segments = self._seen_below, self._seen_segments
             self._seen_below = self._seen_segments = 0
-            if seen_segments <= max_repeated:
+            if seen_segments <= max_repeated:  # They are few enough to verify them all again.
                 seen_below = seen_segments = 0
             try:
                 if await self._verify_once(seen_below, end_offset):
@@ -104,11 +107,11 @@ class Verification:
             delay_s = min(2 * delay_s, _MAX_RETRY_S)
 
     async def _verify_once(self, from_offset: int, end_offset: int) -> bool:
-        """Verifies the segments that start at or after `from_offset`, and returns whether they suffice.
+        """Runs one pass over the segments that start at or after `from_offset`.
 
-        They do if the intact ones cover the log up to `end_offset`, apart from accepted gaps; the
-        bad ones that end by then are discarded. If offsets are missing, a full pass has them copied
-        again.
+        Returns True if the good segments cover the log up to `end_offset`, apart from gaps whose
+        loss an operator has accepted. The bad segments that end by `end_offset` are then deleted.
+        Returns False if offsets are missing; a full pass first has those offsets copied again.
         """
         log = self._log
         if log.lacks_leader_epochs:
@@ -200,10 +203,11 @@ class Verification:
             self.offset = lost[0].start
             log.losses.note_unreadable(self.offset, "the store lacks its segment")
         for local in log.rolled_segments(missing[0].start):
-            if any(
+            has_missing_offsets = any(
                 offsets.start <= local.end_offset and local.base_offset < offsets.stop
                 for offsets in missing
-            ):
+            )
+            if has_missing_offsets:
                 logger.warning(
                     "segment_copied_again", partition=str(where), base_offset=local.base_offset
                 )
@@ -227,16 +231,18 @@ def _offsets_in_lineage(
 ) -> range:
     """Returns a segment's offsets from `log_start` on, up to where it leaves the leader's lineage.
 
-    `lineage` has the leader's offsets by epoch.
+    `lineage` has the leader's offsets by epoch. The result grows epoch by epoch, for as long as the
+    segment and the leader agree on the epoch of each offset.
     """
     start = end = max(segment.start_offset, log_start)
-    for epoch, (_, last) in segment.epoch_ranges().items():
-        if end <= last:
-            if end not in lineage.get(epoch, ()):
-                break
-            end = min(last + 1, lineage[epoch].stop)
-            if end <= last:
-                break  # The leader's epoch ends before the segment's does.
+    for epoch, (_, last_in_epoch) in segment.epoch_ranges().items():
+        if last_in_epoch < end:
+            continue  # This epoch of the segment is empty, or below the log start.
+        if end not in lineage.get(epoch, ()):
+            break  # The leader does not have offset `end` in this epoch.
+        end = min(last_in_epoch + 1, lineage[epoch].stop)
+        if end <= last_in_epoch:
+            break  # The leader's epoch ends before the segment's does.
     return range(start, end)
 
 
@@ -244,17 +250,19 @@ def _differs(log: PartitionLog, listed: _Listed) -> bool:
     """Returns whether a remote segment differs from the local log, and must be replaced from it.
 
     Replicas of one lineage differ only in what compaction has removed, so comparing sizes is
-    enough. The result is False in three cases where the local log cannot replace the segment: it
-    lacks some of the offsets; it has placeholders there, whose records are never compacted and may
-    no longer be available; or it is smaller without ever being compacted, and so is damaged.
+    enough. The result is False wherever the local log cannot replace the segment.
     """
     segment, offsets = listed
-    if offsets.start < log.local_log_start_offset or any(
-        segment.offsets[0] < offsets.stop and offsets.start < segment.end_offset
-        for segment in log.diskless.segments
-    ):
-        return False
-    size_bytes = log.size_between(segment.start_offset, offsets.stop)
-    return size_bytes > segment.segment_size_bytes or (
-        size_bytes < segment.segment_size_bytes and log.may_be_compacted
+    if offsets.start < log.local_log_start_offset:
+        return False  # The local log lacks some of the offsets.
+    has_placeholders = any(
+        diskless.offsets[0] < offsets.stop and offsets.start < diskless.end_offset
+        for diskless in log.diskless.segments
     )
+    if has_placeholders:
+        return False  # Their records are never compacted, and their WAL files may be gone.
+    local_bytes = log.size_between(segment.start_offset, offsets.stop)
+    if local_bytes < segment.segment_size_bytes:
+        # A local log that is smaller without ever being compacted is damaged.
+        return log.may_be_compacted
+    return local_bytes > segment.segment_size_bytes

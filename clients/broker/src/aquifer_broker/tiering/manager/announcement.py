@@ -34,9 +34,10 @@ def difference(
     for role in hosted:
         seen.add(role.topic_id_partition)
         before = announced.get(role.topic_id_partition)
-        if before is None or (before.is_leader, before.leader_epoch) != (
-            role.is_leader,
-            role.leader_epoch,
+        if (
+            before is None
+            or before.is_leader != role.is_leader
+            or before.leader_epoch != role.leader_epoch
         ):
             roles.append(role)
         elif before.config != role.config:

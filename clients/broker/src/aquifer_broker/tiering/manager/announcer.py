@@ -64,12 +64,14 @@ class Announcer:
         self._are_deletions_recorded = are_deletions_recorded
         self._registration: Registration | None = None
         self._announced: dict[TopicIdPartition, PartitionRole] = {}
-        self._changed: set[TopicIdPartition] = set()
-        self._rolled: set[TopicIdPartition] = set()
-        self._deletions: set[TopicIdPartition] = set()
-        self._log_starts: dict[TopicIdPartition, tuple[int, int]] = {}
-        self._copy_rate: int | None = None
+        # The next four fields hold what has yet to be sent.
+        self._changed: set[TopicIdPartition] = set()  # The role or the config may have changed.
+        self._rolled: set[TopicIdPartition] = set()  # A segment has rolled.
+        self._deletions: set[TopicIdPartition] = set()  # The remote data must be deleted.
+        self._log_starts: dict[TopicIdPartition, tuple[int, int]] = {}  # (leader epoch, offset)
+        self._copy_rate: int | None = None  # In bytes per second; None if there is no limit.
         self._announced_copy_rate: int | None = None
+        # The monotonic times of the next heartbeat, and of the next comparison of all partitions.
         self._heartbeat_due_s = 0.0
         self._compare_due_s = 0.0
         self.loop = SupervisedLoop(
@@ -95,7 +97,8 @@ class Announcer:
     def rolled(self, topic_id_partition: TopicIdPartition) -> None:
         """Reports a rolled segment with an immediate heartbeat.
 
-        An unannounced partition becomes due when it is announced.
+        A partition that is not announced yet needs no report, because its announcement will make
+        the manager look at it.
         """
         if topic_id_partition in self._announced:
             self._rolled.add(topic_id_partition)
@@ -122,8 +125,8 @@ class Announcer:
     async def flush_log_starts(self) -> None:
         """Sends the pending log starts before a shutdown, while this broker is still the leader.
 
-        The manager accepts them only from a leader. Read replicas would otherwise serve the deleted
-        records until the partition has a leader again.
+        The manager accepts a log start only from a leader. Without this call, read replicas would
+        serve the deleted records until the partition has a leader again.
         """
         try:
             async with asyncio.timeout(_FLUSH_WAIT_S):
@@ -173,9 +176,10 @@ class Announcer:
         )
 
     async def _announce(self) -> None:
-        """Sends what has changed in the partitions that were marked, or periodically in all of them.
+        """Compares hosted partitions with the announced ones, and sends the difference.
 
-        After a failure, the next call compares all partitions.
+        It normally compares only the partitions in `_changed`. It compares all partitions
+        periodically, and in the call after a failure.
         """
         # Reset first, so that a change during the calls below triggers another comparison.
         changed, self._changed = self._changed, set()
@@ -227,8 +231,9 @@ class Announcer:
         hosted = {role.topic_id_partition for role in self._hosted(self._deletions)}
         deletions = sorted(self._deletions - hosted)
         if deletions and self._are_deletions_recorded:
-            # An empty list only prompts the manager. Naming the partitions would cost a write each,
-            # and a late write would record a topic again that metadata has already forgotten.
+            # Metadata has marked these partitions already, and an empty list prompts the manager to
+            # look for such marks. Naming the partitions would cost a write each, and a late write
+            # could record a topic again after metadata has forgotten it.
             await self._manager.stop((), delete_remote=True)
             self._deletions.difference_update(deletions)
             return

@@ -53,15 +53,19 @@ class ManagerClient:
         uses_metadata_topic: bool = False,
         reads: Channel | None = None,
     ) -> None:
-        """`reads` is a second channel to the same replicas, so that a read that times out does not move the broker."""
+        """`reads` is an optional second channel to the same manager replicas, for reads only.
+
+        With it, a read that times out does not move the broker's announcements to another replica.
+        """
         reads = reads or channel
         self._manager = ManagerServiceClient(channel)
         self._reads = ManagerServiceClient(reads)
         self._broker_id = broker_id
         self._uses_metadata_topic = uses_metadata_topic
         self.incarnation = str(incarnation)
-        self._affinity = f"broker {broker_id}".encode()
+        self._affinity = f"broker {broker_id}".encode()  # The key by which a replica is chosen.
         self._channel = channel
+        # The address of the replica that got the last registration; empty before the first one.
         self._registered_at = ""
 
     @property
@@ -74,8 +78,8 @@ class ManagerClient:
     ) -> Registration:
         """Registers this broker with the manager. Idempotent.
 
-        If the broker has moved to another manager replica, it takes a new incarnation id, so that
-        no manager goes on with the roles and settings that it knew before.
+        If the broker has moved to another manager replica, the broker takes a new incarnation id.
+        The new id makes a manager drop the roles and settings that it knew for this broker.
         """
         if self.has_moved:
             self.incarnation = str(KafkaUuid.random())
@@ -208,8 +212,9 @@ class ManagerClient:
     ) -> Res:
         """Sends a request to the manager replica that this broker's announcements go to, without retry."""
         if self.has_moved:
-            # The replica that this broker registered with misses this call. So `has_moved` must
-            # stay true even if that replica is soon back.
+            # The replica that this broker registered with misses this call, so the broker must
+            # register again. `_NOWHERE` matches no address, and so keeps `has_moved` true even if
+            # that replica is soon back.
             self._registered_at = _NOWHERE
         return await call.within(deadline_s).retrying(False).routed_by(self._affinity).send(request)
 

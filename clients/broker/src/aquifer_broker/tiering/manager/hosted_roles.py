@@ -22,8 +22,8 @@ class HostedRoles:
         """Yields the roles of this broker's tiered partitions, or only of those in `among`.
 
         A log whose leader epochs are unknown is left out, because all its remote segments would
-        appear to be outside its lineage. So is a coordinated partition that this broker does not
-        lead, because the journal serves it rather than the manager.
+        appear to be outside its lineage. A coordinated partition is left out unless this broker
+        leads it, because the other brokers' logs follow the journal and not the manager.
         """
         partitions = (
             self._partitions.tended() if among is None else filter(None, map(self.find, among))

@@ -88,9 +88,9 @@ class DirectFetchPath:
     async def fetch(self, request: RemoteFetch, deadline_s: float) -> FetchedRecords:
         """Reads records from one remote segment, and returns them with their plan.
 
-        If the segment has no records from the fetch offset on, the read continues after that gap,
-        and the returned plan is the next segment's. A plan without a segment means that nothing was
-        read.
+        If the segment has no records from the fetch offset on, the read continues in the next
+        segment, and the returned plan is that segment's. A plan without a segment means that
+        nothing was read.
         """
         reader = PlanReader(
             storage=self._storage, lineage=request.epochs, min_one_batch=request.min_one_batch
@@ -100,10 +100,13 @@ class DirectFetchPath:
             read = await self._read(reader, wanted, deadline_s)
             if read.plan.segment is None:
                 return read
-            if read.pieces or (offset := await reader.offset_after_gap(read.plan)) is None:
+            # An empty read is final if the segment has a next batch that was too large to return.
+            # Otherwise the segment has no records left, and `next_offset` is the offset after it.
+            next_offset = None if read.pieces else await reader.offset_after_gap(read.plan)
+            if next_offset is None:
                 _FETCHED.add(read.size_bytes, request.topic_id_partition.topic)
                 return read
-            if (after_gap := following(request, offset)) is None:
+            if (after_gap := following(request, next_offset)) is None:  # The remote log ends here.
                 return FetchedRecords(plan=replace(read.plan, segment=None), pieces=())
             wanted = after_gap
 

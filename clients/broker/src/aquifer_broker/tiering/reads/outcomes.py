@@ -51,6 +51,7 @@ class SegmentOutcomes:
         )
         if not undecided or (gap_start := min(later_gap_starts, default=None)) is None:
             return aborted
+        # The segment that ends right before the gap lists the transactions that are open there.
         epoch = log.leader_epochs.epoch_for_offset(gap_start - 1)
         before_gap = (
             None
@@ -60,9 +61,10 @@ class SegmentOutcomes:
             )
         )
         if before_gap is None or before_gap.end_offset >= gap_start:
-            return aborted  # No segment is lost there.
+            return aborted  # No segment ends where the gap begins, so no segment is lost there.
+        aborted_at_gap, undecided_at_gap = await self._open_at_end(before_gap)
         open_at_gap = {
-            transaction.first_offset for transaction in chain(*await self._open_at_end(before_gap))
+            transaction.first_offset for transaction in chain(aborted_at_gap, undecided_at_gap)
         }
         return [
             *aborted,

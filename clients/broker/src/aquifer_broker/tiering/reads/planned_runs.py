@@ -85,10 +85,12 @@ class _Run:
 class PlannedRuns:
     """Reusable plans of the last few seconds.
 
-    A plan lists consecutive segments without aborted transactions. It is valid for reads with the same
-    lineage and local log start as the original request. Abort markers below that start were remote when
-    metadata was queried; later ones are still local if the start is unchanged, and `TieredRemoteLog` looks
-    them up there. If a segment has since been deleted, the reader drops the partition's plans and retries.
+    A reusable plan lists consecutive segments without aborted transactions. It is valid for reads
+    with the same lineage and local log start as the original request. The local log start matters
+    because the manager has checked only the abort markers below it. `TieredRemoteLog` looks for the
+    later markers in the local log, which has them all as long as its start has not moved.
+
+    If a planned segment has been deleted, the reader drops the partition's plans and retries.
     """
 
     def __init__(
@@ -130,12 +132,13 @@ class PlannedRuns:
             return
         covered_bytes = bytes_left(plan.segment, plan.fetch_offset)
         covered_bytes += sum(segment.segment_size_bytes for segment in plan.following)
+        # If the run reaches a limit that the manager was given, more segments may follow it.
+        is_truncated = covered_bytes >= self.reach_bytes(request) or len(spans) >= MAX_RUN_SEGMENTS
         run = _Run(
             asked=request,
             plan=replace(plan, following=()),
             spans=spans,
-            is_truncated=covered_bytes >= self.reach_bytes(request)
-            or len(spans) >= MAX_RUN_SEGMENTS,
+            is_truncated=is_truncated,
             until_s=until_s,
         )
         tip = request.topic_id_partition

@@ -144,7 +144,8 @@ class RemoteReads:
                 self._forget(read)
             raise
         if read.lacks_first_batch(request):
-            # The joined read was not allowed to exceed its size for a large batch, but this one is.
+            # The joined read came back empty: it was started without `min_one_batch`, and its first
+            # batch was too large. This request must get that batch, so it needs a new read.
             self._forget(read)
             return await self.read(request, reader)
         part = result.run.part(
@@ -154,6 +155,7 @@ class RemoteReads:
         if is_used_up and not read.ticket.waiting_fetches:
             self._forget(read)
         else:
+            # More parts will be fetched, so the read goes on counting as a running one.
             self._admission.extend_turn(read.ticket)
         if part.size_bytes:
             self._advance_reader(request, reader, part, result)
@@ -195,10 +197,12 @@ class RemoteReads:
         return read
 
     def _with_segment_rest(self, request: RemoteFetch, reader: Hashable) -> RemoteFetch:
-        """Returns the request with permission to read up to twice as much to reach its segment's end.
+        """Returns the request with `rest_bytes` set, which lets the read finish its segment.
 
-        A later read of that small rest would cost more GETs (the benchmark `far.cold_64p`). The
-        request is unchanged if the reader's last read was slow, or if read-ahead is not allowed.
+        For example, a read of 1 MiB then takes the whole rest of a segment that has at most 2 MiB
+        left. Reading the small remainder separately would cost more GETs (the benchmark
+        `far.cold_64p`). The request is unchanged if the reader's last read was slow, or if a
+        read-ahead of that size is not allowed.
         """
         rest_bytes = min(2 * request.max_bytes, self._read_ahead_bytes)
         if (
@@ -236,7 +240,7 @@ class RemoteReads:
     ) -> None:
         """Records that a reader has taken `part`, and starts a read-ahead if one is due.
 
-        It is due once at most half of the reader's window remains in the current result.
+        A read-ahead is due once the unread rest of `result` is at most half of the reader's window.
         """
         position = _position(request, part.end_offset)
         previous_position = _position(request, request.fetch_offset)
@@ -248,9 +252,8 @@ class RemoteReads:
         remaining_bytes = result.run.part(
             part.end_offset, window_bytes, min_one_batch=False
         ).size_bytes
-        if 2 * remaining_bytes > window_bytes or not self._admission.allows_read_ahead(
-            reader, window_bytes
-        ):
+        is_due = 2 * remaining_bytes <= window_bytes
+        if not is_due or not self._admission.allows_read_ahead(reader, window_bytes):
             return
         if self._serving(next_request) is None:
             self._start(replace(next_request, max_bytes=window_bytes, min_one_batch=True), reader)

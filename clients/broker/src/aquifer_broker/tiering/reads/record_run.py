@@ -59,6 +59,7 @@ class RecordRun:
         self.size_bytes = size_bytes
         self._boundaries = [_Boundary(fetch_offset, 0)]
         end_offset, last_boundary = fetch_offset, 0
+        # Walking all batches also validates them, and fills `_attributes`.
         for end_offset, end in self._walk(0):
             if end - last_boundary >= _BOUNDARY_INTERVAL_BYTES:
                 self._boundaries.append(_Boundary(end_offset, end))
@@ -70,6 +71,7 @@ class RecordRun:
 
         With `min_one_batch`, the first batch is returned even if it is larger.
         """
+        # `start`, `limit` and `end` are byte positions; `end_offset` is the Kafka offset at `end`.
         start = self._position_of(fetch_offset)
         limit = start + max_bytes
         if limit >= self.size_bytes:
@@ -79,10 +81,11 @@ class RecordRun:
             bisect_right(self._boundaries, limit, key=lambda boundary: boundary.position) - 1
         )
         end_offset, end = self._boundaries[boundary_index]
-        if end < start:
+        if end < start:  # That boundary is before the first wanted batch.
             end_offset, end = fetch_offset, start
         for next_offset, next_end in self._walk(end):
-            if next_end > limit and not (min_one_batch and end == start):
+            is_first_batch = end == start
+            if next_end > limit and not (min_one_batch and is_first_batch):
                 break
             end_offset, end = next_offset, next_end
         return self._between(start, end, end_offset)
@@ -113,11 +116,10 @@ class RecordRun:
                 raise _malformed(position)
             while position - self._starts[piece_index] >= len(self._pieces[piece_index]):
                 piece_index += 1
-            piece, position_in_piece = (
-                self._pieces[piece_index],
-                position - self._starts[piece_index],
-            )
+            piece = self._pieces[piece_index]
+            position_in_piece = position - self._starts[piece_index]
             if position_in_piece + _HEADER.size > len(piece):
+                # The header continues in the next piece, so it is unpacked from a joined copy.
                 piece = b"".join(self._cut(position, position + _HEADER.size))
                 position_in_piece = 0
             base_offset, length, attributes, last_offset_delta = unpack(piece, position_in_piece)

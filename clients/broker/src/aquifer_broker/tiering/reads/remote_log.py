@@ -83,7 +83,8 @@ class TieredRemoteLog:
         self._searches = CallLimit(_MAX_SEARCHES, max_wait_s=_MAX_WAIT_S)
         self._listings = CallLimit(_MAX_LISTINGS, max_wait_s=_MAX_WAIT_S)
         self._start_writes = CallLimit(_MAX_START_WRITES, max_wait_s=_MAX_WAIT_S)
-        # The last empty batch passed from a leader epoch's offset. The retry of an expired fetch resumes there.
+        # (partition, leader epoch, fetch offset, isolation) -> the last empty batch that the fetch
+        # has skipped. If the fetch expires, its retry resumes after that batch.
         self._last_skipped: LRUCache[
             tuple[TopicIdPartition, int, int, FetchIsolation], RecordBatch
         ] = LRUCache(_REMEMBERED_SCANS)
@@ -108,14 +109,16 @@ class TieredRemoteLog:
         except (OffsetOutOfRangeError, RemoteResourceNotFoundError, CorruptDataError) as error:
             # The read may have passed the end of a segment that compaction had emptied, so the
             # offset that failed can be above the fetch offset.
-            is_unlisted = isinstance(error, OffsetOutOfRangeError)
+            is_unlisted = isinstance(error, OffsetOutOfRangeError)  # Metadata lists no segment.
             offset = int(error.metadata.get("offset", -1)) if is_unlisted else -1
             offset = max(offset, request.fetch_offset)
-            # Until the loss is accepted the object may arrive, and a consumer that had passed it would not return.
+            # Only an accepted gap is skipped. Until an operator accepts the loss, the missing
+            # object may still turn up, and a consumer that had skipped it would miss its records.
             if (gap := log.losses.gap_at(offset)) is None or not gap.accepted:
                 if not is_unlisted:  # The audit reports offsets that metadata does not list.
                     log.losses.note_unreadable(offset, error.message)
                 raise
+        # The read failed in an accepted gap, so the result is a filler.
         end = min(gap.end_offset, log.local_log_start_offset)
         if request.isolation is FetchIsolation.TXN_COMMITTED:
             end = min(end, log.last_stable_offset)
@@ -139,6 +142,8 @@ class TieredRemoteLog:
             request.fetch_offset,
             request.isolation,
         )
+        # `last_empty` is the last empty batch skipped so far, perhaps by an earlier try of this
+        # fetch. The loop repeats only while its reads return nothing but empty batches.
         last_empty = self._last_skipped.get(key)
         while last_empty is None or last_empty.next_offset < log.local_log_start_offset:
             stable_offset = log.last_stable_offset
@@ -149,7 +154,8 @@ class TieredRemoteLog:
                 break
             pieces, start = read.part.pieces, request.fetch_offset
             if is_read_committed and read.part.end_offset > stable_offset:
-                # Only decided records are copied, but a log that resumed from the store can have lost their markers.
+                # Remote records are normally below the last stable offset. But a log that was
+                # restored from the store may have lost the markers that decided them.
                 pieces = await pieces_until(pieces, stable_offset - 1)
                 if not pieces:
                     return _without_records(request, last_empty)
@@ -167,6 +173,7 @@ class TieredRemoteLog:
                 ).pieces
             aborted = _aborted(log, start, read) if is_read_committed else None
             if aborted is not None and read.part.may_have_transactions and self._outcomes:
+                # This adds the transactions whose abort markers may be in a lost segment.
                 hidden = await self._outcomes.hidden(log, read.plan.segment)
                 hidden_in_part = (
                     transaction
@@ -185,10 +192,10 @@ class TieredRemoteLog:
     async def _read_consistent(self, request: RemoteReadRequest) -> ReadRecords:
         """Reads remote records, and repeats the read if the local log start moved meanwhile.
 
-        The remote read looks for aborted transactions, and for the next record after missing
-        offsets, only below the local log, which is searched afterwards. A segment that leaves the
-        local log in between would be missed by both. A read_uncommitted read that found a segment
-        needs no repeat.
+        Two searches cover first the remote part and then the local log: the search for aborted
+        transactions, and the search for the next record if no remote segment has one. A segment
+        that leaves the local log in between would be missed in both places. A read_uncommitted read
+        that has found a segment needs neither search, and is not repeated.
         """
         committed = request.isolation is FetchIsolation.TXN_COMMITTED
         while True:
@@ -202,9 +209,10 @@ class TieredRemoteLog:
     async def _read(self, request: RemoteReadRequest) -> ReadRecords:
         """Reads in the fetch offset's leader epoch. If no segment matches, it tries the next epoch.
 
-        The next epoch's start is only a guess if the lineage was restored without a segment, so the
-        retry moves that start back to the fetch offset. This is safe because an epoch has only one
-        true start: a segment that has an earlier offset in that epoch is of the same lineage.
+        If the lineage was restored without a segment, the next epoch's start offset is only a
+        guess, and the fetch offset may really belong to that epoch. The retry therefore uses a
+        lineage in which the next epoch starts at the fetch offset. This is safe because an epoch
+        has only one true start, so a segment with the offset in that epoch is of the same lineage.
         """
         epochs, offset = request.log.leader_epochs, request.fetch_offset
         try:
@@ -251,8 +259,8 @@ class TieredRemoteLog:
     async def _search(self, log: Log, timestamp_ms: int) -> TimestampAndOffset | None:
         """Asks the manager for the first remote record at or after a time.
 
-        It retries if nothing was found while segments left the local log, since neither this search
-        nor the local one would cover them.
+        The search is repeated if it found nothing and the local log start moved meanwhile. The
+        segments that left the local log are covered by neither this search nor the local one.
         """
         while True:
             local_log_start_offset = log.local_log_start_offset

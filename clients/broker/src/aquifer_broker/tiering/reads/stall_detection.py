@@ -39,8 +39,8 @@ class StallDetector:
     ) -> None:
         self._stalled_after_s = stalled_after_s
         self._now_s = now_s
-        self._since_s: dict[_Key, float] = {}
-        self._running: Counter[_Key] = Counter()
+        self._since_s: dict[_Key, float] = {}  # Since when reads have waited for a response.
+        self._running: Counter[_Key] = Counter()  # The number of reads in flight.
 
     def begun(self, topic_id_partition: TopicIdPartition) -> None:
         """Records the start of a read."""

@@ -109,9 +109,10 @@ class LogRestoration:
     ) -> None:
         """Restarts a follower's log after `offset`, with the state that remote storage has there.
 
-        `epoch` is the leader epoch of that offset. If the segment ends later, the state at `offset`
-        is rebuilt. If the segment is lost, the log restarts without producer state. Implements
-        `replication.follower.RemoteBootstrap`.
+        `epoch` is the leader epoch of that offset. Normally the remote segment that holds `offset`
+        ends there, and its stored state is used. If the segment ends later, the state at `offset`
+        is rebuilt from batches. If the segment is lost, the log restarts without producer state.
+        Implements `replication.follower.RemoteBootstrap`.
 
         Raises:
             RemoteStorageUnavailableError: The segment is not listed, or remote storage is
@@ -136,6 +137,7 @@ class LogRestoration:
                 )
                 await self._restart(log, remote, admit)
         except _LOST as error:
+            # The segment is not lost if another one has replaced it since the lookup above.
             async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
                 current = await self._metadata.remote_log_segment_metadata(tip, epoch, offset)
             if current not in (None, segment):
@@ -145,7 +147,7 @@ class LogRestoration:
                 ) from error
             log.losses.note_unreadable(offset, error.message)
             segment = None
-        if segment is None:
+        if segment is None:  # The segment is lost: it is not listed, or it could not be read.
             remote = replace(
                 await find_remote_part(self._metadata, tip), recorded_start=log_start_offset
             )
@@ -177,6 +179,7 @@ class LogRestoration:
             try:
                 epochs = await fetch_leader_epochs(self._storage, below.last, older)
             except _LOST:
+                # The last segment's objects are lost, so only the segments' metadata is used.
                 epochs = LeaderEpochCache(epochs_named_by(older)).entries
         await log.complete_leader_epochs(epochs)
         logger.info(
@@ -188,9 +191,9 @@ class LogRestoration:
     def _is_lost(self, log: Log, offset: int) -> bool:
         """Returns whether to treat an offset without a listed segment as lost, instead of waiting.
 
-        It is lost if it lies in a recorded gap. The log of a coordinated partition does not wait
-        either, unless the metadata topic is in use, because the partition takes writes whether or
-        not this log waits.
+        A replicated log waits unless the offset lies in a recorded gap, and so does any log while
+        the metadata topic is in use. Otherwise the log is a coordinated partition's. It never
+        waits, because the partition takes writes whether or not this log is up to date.
         """
         may_wait = kind_of_log(log).is_replicated or self._metadata.uses_metadata_topic
         return not may_wait or log.losses.gap_at(offset) is not None
@@ -198,8 +201,9 @@ class LogRestoration:
     async def _without_abandoned_start(self, remote: RemotePart, log: PartitionLog) -> RemotePart:
         """Returns `remote`, with the log's own start in place of a recorded start that is obsolete.
 
-        A recorded start is obsolete if it lies above the log's end, and the log has records of a
-        later leader than the one that recorded it.
+        The recorded start is the log start offset that a leader has written to metadata. It is
+        obsolete if it lies above this log's end although this log has records of a later leader:
+        that later leader has then given up the offsets that the recorded start refers to.
         """
         last_epoch = log.last_record_epoch
         if last_epoch is None or (remote.recorded_start or 0) <= log.log_end_offset:
@@ -230,7 +234,7 @@ class LogRestoration:
             epochs=epochs,
             admit=admit,
         )
-        if snapshot is not None or last is None:
+        if snapshot is not None or last is None:  # Without a segment, there are no producers.
             try:
                 await restart(producer_snapshot=snapshot)
             except CorruptIndexError as error:
@@ -241,7 +245,8 @@ class LogRestoration:
                 )
                 snapshot = None
         if snapshot is None and last is not None:
-            # Without the open transactions, their records would count as committed.
+            # The snapshot is missing or corrupt. Starting with no producers would forget the open
+            # transactions, and their records would then count as committed.
             producers = await SegmentPrefix(self._metadata, self._storage).producers(
                 last, last.end_offset, LeaderEpochCache(epochs), start
             )
@@ -266,7 +271,8 @@ async def _restart_after_loss(
         if entry.epoch <= epoch and entry.start_offset < end_offset
     ]
     if not epochs or epochs[-1].epoch < epoch:
-        # No segment names `epoch`, so its start is a guess.
+        # No segment names `epoch`, so its start is a guess: the last offset, which is known to be
+        # of that epoch, or the log start if no earlier epoch is known.
         epochs.append(LeaderEpochEntry(epoch, end_offset - 1 if epochs else start))
     await log.restart_from_remote(
         end_offset,
@@ -282,7 +288,11 @@ async def _restart_after_loss(
 
 
 def continues(log: PartitionLog, remote: RemotePart) -> bool:
-    """Whether the log holds, or has moved past, every record that remote storage has or had."""
+    """Returns whether the local log is at least as far as the remote part, and so needs no restart.
+
+    The log's end must have reached the recorded log start. Its last record must also be no older
+    than the last remote record, comparing leader epochs first and then offsets.
+    """
     if log.log_end_offset < (remote.recorded_start or 0):
         return False
     last, local_epoch = remote.last, log.last_record_epoch
@@ -291,7 +301,7 @@ def continues(log: PartitionLog, remote: RemotePart) -> bool:
     remote_epoch = _last_record_epoch(last)
     if local_epoch is None or local_epoch == remote_epoch:
         return log.log_end_offset > last.end_offset
-    # The newer epoch wins whatever the lengths: the other side's tail was given up.
+    # Offsets do not matter here, because an election has given up the tail of the older epoch.
     return local_epoch > remote_epoch
 
 

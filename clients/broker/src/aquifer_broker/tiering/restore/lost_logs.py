@@ -108,8 +108,9 @@ class LostLogs:
     async def _compare_one(self, awaited: AwaitedLog) -> None:
         """Confirms an awaited log if remote storage has nothing to add, or queues it for restoration.
 
-        A leader above epoch 0 first fences older leaders, which makes the remote part final. Any
-        other log is confirmed only if the partition has no remote part at all.
+        A leader above epoch 0 first fences older leaders. The remote part is then *final*, because
+        nobody can add to it, and the log is compared with it. For any other log the remote part may
+        still grow, so the log is confirmed only if the partition has no remote part at all.
         """
         tip = awaited.topic_id_partition
         try:
@@ -133,7 +134,7 @@ class LostLogs:
                 remote_end_offset=remote.end_offset,
             )
         self._lost.add(tip)
-        if not awaited.is_leader:
+        if not awaited.is_leader:  # For a leader, `_restore_one` does this after its attempt.
             self._partitions.awaited.asked(tip)
         self._restoring.wake()
 
@@ -168,7 +169,8 @@ class LostLogs:
     async def _restore_one(self, awaited: AwaitedLog) -> None:
         """Continues a leader's log after its remote records, and brings it online.
 
-        Placeholders at its end whose WAL files a later leader has released are dropped first.
+        The log may end with placeholders whose WAL files a later leader has released for deletion.
+        Those placeholders are dropped before the log goes online.
         """
 
         def admit() -> None:
@@ -184,6 +186,8 @@ class LostLogs:
             if self._released_tails is not None:
                 await self._released_tails.drop(log, remote.end_offset, admit)
             if log.log_end_offset < end_offset:
+                # The log is shorter than its checkpointed recovery point may say, which would
+                # exempt its next records from crash recovery.
                 await self._partitions.awaited.write_checkpoints()
             await self._partitions.awaited.confirm(awaited)
         finally:

@@ -49,10 +49,13 @@ class ReleasedTails:
     ) -> None:
         """Truncates the placeholders at the log's end whose WAL files were released. Idempotent.
 
-        Only placeholders that are neither remote nor known to be committed qualify. Going
-        backwards, it stops at the first whose file is still kept: pinned for the partition or, if
-        the catalog lacks the file, present in the store. An earlier file may have been lost instead
-        of released, and after a crash the high watermark is too old to tell.
+        Only placeholders that are neither remote nor known to be committed qualify. They are
+        checked from the newest backwards, until one is found whose file is still kept. A file is
+        kept if the partition pins it, or if the catalog lacks the file but the store has it.
+
+        The placeholders before that one stay even if their files are missing. Such a file may have
+        been lost and not released, and after a crash the high watermark is too old to show whether
+        its records were committed.
 
         Raises:
             AquiferError, TimeoutError: The catalog or the store is unavailable; nothing was
@@ -60,6 +63,7 @@ class ReleasedTails:
         """
         if not (suspects := list(self._suspects(log, remote_end_offset))):
             return
+        # `earliest_released` becomes the (offset, file) at which the log is truncated.
         pins, released, earliest_released = await self._pins(), set[WalFileId](), None
         for offset, file in suspects:
             if file not in released and await self._is_kept(file, log.topic_id_partition, pins):
@@ -81,9 +85,10 @@ class ReleasedTails:
     ) -> Iterator[tuple[int, WalFileId]]:
         """Yields the offset and WAL file of each placeholder that may be released, newest first.
 
-        It stops at a record that is committed, remote or on the disk, or whose file is above the
-        floor.
+        It stops at the first record that cannot have been released: one that is committed, remote,
+        stored on the disk instead of in a WAL file, or in a WAL file above the floor.
         """
+        # `end` moves back with each segment, so that only the log's unbroken tail is examined.
         start, end = max(log.high_watermark, remote_end_offset), log.log_end_offset
         later = (segment for segment in log.diskless.segments if segment.end_offset > start)
         for segment in sorted(later, key=lambda segment: -segment.base_offset):

@@ -119,13 +119,15 @@ async def fetch_leader_epochs(
             )
     first = checkpoint[0] if checkpoint else None
     named = epochs_named_by(finished)
+    # These epochs precede the checkpoint. Without a checkpoint, they are all the named ones.
     older = [
         entry
         for entry in named
         if first is None or (entry.epoch < first.epoch and entry.start_offset < first.start_offset)
     ]
     if first is not None:
-        # The checkpoint begins at the log start of its time, and segments from the trash can be older.
+        # The checkpoint's first entry was cut at the log start when the segment was copied. Older
+        # segments that returned from the trash may show that its epoch starts earlier.
         same = (entry for entry in named if entry.epoch == first.epoch)
         checkpoint = [min([first, *same], key=lambda entry: entry.start_offset), *checkpoint[1:]]
     return LeaderEpochCache([*older, *checkpoint]).entries

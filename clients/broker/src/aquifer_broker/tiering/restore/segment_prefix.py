@@ -110,9 +110,9 @@ class SegmentPrefix:
     ) -> tuple[ProducerState, list[_Part]]:
         """Returns the producer state to start from, and the parts to replay on it, oldest first.
 
-        It walks back from `last` to the newest segment that lies wholly in the lineage and has a
-        snapshot. The state is empty if it first reaches the log start, an unlisted offset, or the
-        limit `_MAX_REPLAY_MS`.
+        It walks back from `last`, segment by segment, until it finds a usable producer snapshot.
+        The returned state is empty if the walk first reaches the log start, an offset without a
+        segment, or a segment that is more than `_MAX_REPLAY_MS` older than `last`.
         """
         parts = [last]
         while (offset := parts[0].segment.start_offset - 1) >= log_start_offset:
@@ -125,6 +125,8 @@ class SegmentPrefix:
                 )
             if previous is None:
                 break
+            # A snapshot describes its segment's end. It is usable only if that end is in the
+            # lineage, and is not beyond the offset whose state is wanted.
             if previous.end_offset <= min(
                 readable_until(previous, epochs.entries, offset), last.last_offset
             ):

@@ -139,8 +139,9 @@ class ReadAdmission:
     def allows_read_ahead(self, reader: Hashable, size_bytes: int) -> bool:
         """Returns whether a read-ahead of this size may start without harming reads that fetches want.
 
-        It must leave half of the budget free, and delay other reads by at most a second of the
-        rate. There is no read-ahead while the source is refusing reads.
+        The read-ahead must leave half of the budget free. Under a rate limit, all earlier reads
+        must be paid off, and the size must not exceed the bytes that the rate allows in one second.
+        There is no read-ahead while the source is refusing reads.
         """
         rate = self._rate.rate
         return (
@@ -209,8 +210,9 @@ class ReadAdmission:
     def awaiting(self, ticket: Ticket) -> Iterator[None]:
         """Records that a fetch waits for a read during the block."""
         if not (ticket.has_result or ticket.turn.is_held):
-            # This read still needs a turn. The reader fetches none of its finished reads while it
-            # waits, so their turns are ended, or it would wait for itself.
+            # This read still needs a turn, and the same reader's finished reads may be holding
+            # turns. The reader cannot fetch their results while it waits here, so those turns are
+            # ended. Otherwise the reader would block itself.
             for finished in [other for other in self._lingering if other.reader is ticket.reader]:
                 self._end_turn(finished)
         ticket.waiting_fetches += 1
@@ -223,7 +225,8 @@ class ReadAdmission:
     def extend_turn(self, ticket: Ticket) -> None:
         """Lets a finished read keep its turn until the reader has had time to fetch the next part.
 
-        Only backpressure needs this; without it, the turn ends at once.
+        Sending the parts of a result loads the event loop, which is what backpressure limits. If
+        there is no backpressure, the turn ends at once.
         """
         if self._backpressure is None:
             self._end_turn(ticket)
@@ -265,7 +268,7 @@ class ReadAdmission:
                 "no consumer waits for the read", reason=ErrorReason.FETCH_QUOTA
             )
         if self._sampling is not None:
-            self._sampling.wake()
+            self._sampling.wake()  # The loop's delay is sampled only while reads hold turns.
 
     async def _read_at_rate[T: _Sized](self, ticket: Ticket, read: Callable[[], Awaitable[T]]) -> T:
         """Calls `read`, or raises `QuotaExceededError` if the rate is used up.

@@ -102,7 +102,11 @@ class ReadBackpressure:
             return
         is_hot = self._hot.is_within(_HOT_FOR_S)
         began_s = time.perf_counter()
-        delays_s = await self._delays_s() if is_hot else await asyncio.sleep(_WINDOW_S, ())
+        delays_s: Sequence[float] = ()
+        if is_hot:
+            delays_s = await self._delays_s()
+        else:
+            await asyncio.sleep(_WINDOW_S)
         took_s = time.perf_counter() - began_s
         read_bytes, self._read_bytes = self._read_bytes, 0
         if is_hot:
@@ -158,10 +162,12 @@ class Window:
 class ReadLimit:
     """A limit that halves after each late window, and grows by one each second otherwise (AIMD).
 
-    A window is *late* if the event loop's delay in it exceeds the target. Halving starts from the
-    turns in use, to take effect quickly. Reads below 16 MiB/s are *cheap*: they use almost no CPU,
-    so the delay then has another cause, and the limit grows with each window. This spares the
-    readers of a slow store. The limit survives a minute of inactivity, for intermittent clients.
+    A *window* is a period of 0.2 s in which the event loop's delay is sampled. It is *late* if that
+    delay exceeds the target. Halving starts from the turns in use, to take effect quickly.
+
+    Reads below 16 MiB/s are *cheap*: they use almost no CPU, so the delay then has another cause,
+    and the limit grows with each window. The readers of a slow store are thus not limited. The
+    limit is reset only after a minute of inactivity, so it still applies to intermittent clients.
 
     Attributes:
         value: The most turns that may be held while there is hot traffic.
@@ -175,9 +181,9 @@ class ReadLimit:
         self.value = max_reads
         self._max_reads = max_reads
         self._target_s = target_s
-        self._on_time_windows = 0
+        self._on_time_windows = 0  # Counted since the limit was last adjusted.
         self._idle_s = 0.0
-        self._bytes_per_s = 0.0
+        self._bytes_per_s = 0.0  # A moving average of the throughput of remote reads.
 
     @property
     def lowered(self) -> bool:
@@ -190,7 +196,8 @@ class ReadLimit:
         rate = window.read_bytes / window.seconds
         self._bytes_per_s += _SMOOTHING * (rate - self._bytes_per_s)
         cheap = self._bytes_per_s < self._cheap_bytes_per_s
-        if window.delay_s > self._target_s and window.peak_reads and not cheap:
+        is_late = window.delay_s > self._target_s
+        if is_late and window.peak_reads and not cheap:
             self.value = max(1, min(self.value, window.peak_reads) // 2)
             self._on_time_windows = 0
             return

@@ -23,28 +23,28 @@ _NEWEST_FIRST_FOR_S: Final = 5.0
 class _Reader:
     """The bytes that a reader has been given, and its waiting reads, oldest first.
 
-    Until `moving_until_s`, its newest read runs first.
+    Until the loop time `newest_first_until_s`, its newest read runs first.
     """
 
     given_bytes: int = 0
     waiters: list[_Waiter] = field(default_factory=list)
-    moving_until_s: float = -math.inf
+    newest_first_until_s: float = -math.inf
 
     def pop_next(self) -> Turn | None:
         """Drops the abandoned reads, and then wakes the next read and returns its turn, if there is one.
 
-        The next read is the oldest, or the newest if the reader has recently abandoned some.
-        librdkafka begins each fetch with the next partition, so if not all partitions fit into a
-        response, it soon stops asking for the oldest.
+        The next read is normally the oldest. If the reader has recently abandoned reads, it is the
+        newest, because the oldest is likely to be abandoned too. That happens with librdkafka when
+        not all partitions fit into a response, since it begins each fetch with the next partition.
         """
         now_s = asyncio.get_running_loop().time()
         for waiter in [waiter for waiter in self.waiters if waiter.is_abandoned()]:
             self.waiters.remove(waiter)
             waiter.decided.set()
-            self.moving_until_s = now_s + _NEWEST_FIRST_FOR_S
+            self.newest_first_until_s = now_s + _NEWEST_FIRST_FOR_S
         if not self.waiters:
             return None
-        waiter = self.waiters.pop(-1 if now_s < self.moving_until_s else 0)
+        waiter = self.waiters.pop(-1 if now_s < self.newest_first_until_s else 0)
         waiter.decided.set()
         return waiter.turn
 
@@ -73,9 +73,10 @@ class FairQueue:
     """Gives out a limited number of turns, so that all waiting readers get the same bytes.
 
     The next turn goes to the waiting reader that has been given the fewest bytes, however many
-    partitions it reads and however large its reads are (start-time fair queuing). The *front* is
-    the number of bytes that the last reader to get a turn had been given before that turn. A reader
-    that begins to wait has its count raised to the front, so it saves no credit while it is idle.
+    partitions it reads and however large its reads are (start-time fair queuing). `_front_bytes` is
+    the byte count at which the latest turn was given. A reader that begins to wait has its own
+    count raised to `_front_bytes`. Otherwise a reader that was idle would have the lowest count for
+    a long time, and get every turn.
 
     Attributes:
         held: The number of turns that are held.
