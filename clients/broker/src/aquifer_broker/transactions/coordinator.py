@@ -304,7 +304,8 @@ class TransactionCoordinator:
 
         The id is acquired if it is not cached. Nothing is stored if the state is unchanged, or if
         the transition raises. Without a write, a takeover by another coordinator would go
-        unnoticed. So `_confirm` checks for one before a success or a non-retriable error is reported.
+        unnoticed. So `_confirm` checks for a takeover before a success or a non-retriable error is
+        reported.
         """
         self._require_coordinator(key)
         # Waiting for the previous transaction's markers is faster than the client's retry backoff.

@@ -157,7 +157,7 @@ class MarkerWriter:
         coordinator, and this broker appends the others as their leader.
 
         A partition in which an earlier transaction hangs gets no marker, and reports
-        INVALID_PRODUCER_EPOCH. It needs no marker, because it has refused this transaction's batches.
+        INVALID_PRODUCER_EPOCH. It needs none, because it has refused this transaction's batches.
 
         Args:
             marked: The transaction's partitions that have their marker from an earlier attempt.

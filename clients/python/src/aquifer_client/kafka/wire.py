@@ -80,8 +80,8 @@ class Connections[L: Login]:
             UnauthenticatedError: the login or the broker's certificate was refused.
             UnsupportedError: the broker is too old.
         """
-        # A cached OAuth token can expire at any time. So can the SASL session of an open connection,
-        # which the broker then closes at the next request, without serving that request.
+        # A cached OAuth token may have expired, and so may the SASL session of an open connection.
+        # A broker closes an expired session at its next request, without serving that request.
         login_may_have_expired = self._tokens or (
             "SASL" in self.security.protocol and self._pool.is_open(address)
         )

@@ -70,8 +70,8 @@ def _lifetime_s(token: str, expires_in_s: float | None, now: float) -> float:
     """Returns for how long a token may be used, or raises `UnauthenticatedError` if it has expired.
 
     The lifetime comes from the provider's `expires_in` or the token's `exp` claim, whichever is
-    shorter. A claim in the past is ignored if `expires_in` is positive, because this machine's clock
-    may be ahead of the provider's.
+    shorter. A claim in the past is ignored if `expires_in` is positive, because this machine's
+    clock may be ahead of the provider's.
     """
     exp_claim = _finite_number(_claims(token).get("exp"))
     until_exp_s = exp_claim - now if exp_claim else None

@@ -90,7 +90,7 @@ class Verification:
         """
         delay_s = _RETRY_S
         while True:
-            # The two fields are cleared during the pass, and only a successful pass sets them again.
+            # The two fields are cleared here, and only a successful pass sets them again.
             # So the pass after a failure or a cancellation skips no segments.
             seen_below, seen_segments = self._seen_below, self._seen_segments
             self._seen_below = self._seen_segments = 0
