@@ -10,6 +10,7 @@ from aquifer_broker.app import BrokerNode
 from aquifer_core.errors import UnavailableError
 from aquifer_manager.adapters import failure_topic
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
+from fixtures.broker.cluster_steps import create
 from fixtures.broker.node import bootstrap
 from fixtures.broker.replicated_brokers import ReplicatedBrokers
 from fixtures.closed_port import CLOSED_ADDRESS
@@ -38,6 +39,13 @@ async def test_records_and_tombstones_arrive_in_a_topic_made_when_missing(
         (b"segment", b"{}"),
         (b"segment", None),
     ] * 2
+
+
+async def test_a_refusal_to_create_the_topic_is_reported_with_its_cause(broker, cluster_metadata):
+    await create(cluster_metadata, (1,), name="failed_deletions")
+    async with KafkaFailureTopic(bootstrap(broker), "failed.deletions") as topic:
+        with pytest.raises(UnavailableError, match=r"do not create it.*failed_deletions"):
+            await topic.publish("segment", b"{}")
 
 
 async def test_without_brokers_publishing_fails_and_leaves_nothing_open() -> None:

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from aiokafka import AIOKafkaProducer  # type: ignore[import-untyped]
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic  # type: ignore[import-untyped]
-from aiokafka.errors import KafkaError, TopicAlreadyExistsError  # type: ignore[import-untyped]
+from aiokafka.errors import KafkaError, TopicAlreadyExistsError, for_code  # type: ignore[import-untyped]
 from aquifer_client.kafka_security import security_arguments
 from aquifer_core.errors import ErrorReason, UnavailableError
 
@@ -63,7 +63,12 @@ class KafkaFailureTopic(AbstractAsyncContextManager["KafkaFailureTopic"]):
         return producer
 
     async def _make_topic(self) -> None:
-        """Creates the compacted topic unless it exists. A refusal by the brokers raises no error here."""
+        """Creates the compacted topic unless it exists.
+
+        Raises:
+            KafkaError: The brokers refuse. Nothing may be written then, because a broker might
+                create the topic automatically, with a retention that deletes its records.
+        """
         admin: Any = AIOKafkaAdminClient(
             bootstrap_servers=self._bootstrap_servers,
             client_id=_CLIENT_ID,
@@ -85,9 +90,9 @@ class KafkaFailureTopic(AbstractAsyncContextManager["KafkaFailureTopic"]):
                     topic_configs={"cleanup.policy": "compact"},
                 )
                 response = await admin.create_topics([topic])
-                if not any(code for _, code, *_ in response.topic_errors):
+                [(_, code, *explanation)] = response.topic_errors
+                if code in (0, TopicAlreadyExistsError.errno):
                     return
-        except TopicAlreadyExistsError:
-            return
+            raise for_code(code)("the brokers do not create it; create it compacted", *explanation)
         finally:
             await admin.close()
