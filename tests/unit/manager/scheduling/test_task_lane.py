@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
 from aquifer_core.runtime.backoff import Backoff
-from aquifer_manager.domain.scheduling.lane import LaneSettings
+from aquifer_manager.domain.scheduling.lane import LaneSettings, TaskLane
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskState, TaskType
 from fixtures.manager.world import SteppedClock, partition, settle
@@ -278,3 +278,27 @@ async def test_stopping_lets_runs_end_within_the_grace_and_cancels_the_rest() ->
         scheduler.add(KEY)
         await clock.advance(0)
     assert cancelled == [True]
+
+
+async def test_a_restarted_lane_answers_the_caller_of_a_cancelled_run() -> None:
+    released = asyncio.Event()
+
+    async def runner(key):
+        await released.wait()
+        return TaskOutcome()
+
+    backoff = Backoff(initial_ms=500, max_ms=30_000, jitter=0.0)
+    settings = LaneSettings(size=1, interval_s=30.0, backoff=backoff, run_timeout_s=60.0)
+    lane = TaskLane("copy", runner, settings, clock=SteppedClock())
+    lane.add(KEY)
+    async with asyncio.timeout(30), asyncio.TaskGroup() as group:
+        asking = group.create_task(lane.run_now(KEY))
+        first = group.create_task(lane.run())
+        await settle(20)
+        assert lane.state(KEY).running
+        first.cancel()
+        await asyncio.wait([first])
+        released.set()
+        group.create_task(lane.run())
+        assert await asking == TaskOutcome()
+        lane.stop()

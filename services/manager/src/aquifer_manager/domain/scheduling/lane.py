@@ -372,6 +372,7 @@ class TaskLane:
             raise
         except BaseException as error:
             if errors.is_really_cancelled(error):
+                entry.waiters += waiters  # If the lane is started again, its run answers them.
                 self._end_run(entry, 0.0)
                 raise
             limit_s = self._settings.run_timeout_s if deadline.expired() else None
