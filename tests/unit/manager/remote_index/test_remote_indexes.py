@@ -3,6 +3,7 @@
 import asyncio
 import os
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
@@ -346,3 +347,15 @@ async def test_the_index_of_a_deleted_partition_is_deleted(
 
     assert not world.indexes.has(TIP)
     assert not folders()
+
+
+async def test_the_lowest_missed_offset_is_checked_even_if_it_is_zero(world, monkeypatch) -> None:
+    world.roll(world.leading(), 3)
+    await world.copy()
+    await updated(world)
+    look_up = AsyncMock(wraps=world.metadata.remote_log_segment_metadata)
+    monkeypatch.setattr(world.metadata, "remote_log_segment_metadata", look_up)
+    world.indexes.mark_stale(TIP, 0)
+    world.indexes.mark_stale(TIP, 150)
+    await updated(world)
+    look_up.assert_any_await(TIP, 0, 0)

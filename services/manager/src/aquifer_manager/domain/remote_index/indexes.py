@@ -182,7 +182,8 @@ class RemoteIndexes:
         """Recheck the index against metadata after the segment it returned for an offset was missing."""
         partition = self._partitions.get(tip)
         if partition is not None and partition.wanted is not None:
-            partition.stale_offset = min(offset, partition.stale_offset or offset)
+            if partition.stale_offset is None or offset < partition.stale_offset:
+                partition.stale_offset = offset
             self._behind[tip] = None
 
     def is_ready(self, tip: TopicIdPartition) -> bool:
