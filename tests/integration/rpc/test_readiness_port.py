@@ -63,7 +63,8 @@ async def test_workers_share_it_and_idle_connections_keep_no_probe_out(port):
 
 
 @pytest.mark.parametrize(
-    "text", ["7199", "localhost:", "localhost:0", "localhost:70000", "localhost:²"]
+    "text",
+    ["7199", "localhost:", "localhost:0", "localhost:70000", "localhost:²", "localhost:0070000"],
 )
 async def test_a_malformed_address_fails_the_start_and_names_the_variable(monkeypatch, text):
     monkeypatch.setenv(VARIABLE, text)

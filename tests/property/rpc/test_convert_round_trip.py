@@ -235,7 +235,7 @@ def test_unspecified_and_unknown_index_types_are_refused_by_name(number: int) ->
         convert.index_type_from_pb(number)
 
 
-@pytest.mark.parametrize("number", [3, 99])
+@pytest.mark.parametrize("number", [3, 99, -1])
 def test_unknown_isolation_levels_are_refused(number: int) -> None:
     with pytest.raises(InvalidRequestError, match="isolation_level"):
         convert.isolation_from_pb(number)

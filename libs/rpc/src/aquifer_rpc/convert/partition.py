@@ -53,7 +53,7 @@ def isolation_from_pb(number: int, field: str = "isolation_level") -> IsolationL
 
     The number 0, which is unspecified, means READ_UNCOMMITTED.
     """
-    if number > len(IsolationLevel):
+    if not 0 <= number <= len(IsolationLevel):
         raise InvalidRequestError(
             f"{field} has the unknown value {number}", metadata={"field": field}
         )

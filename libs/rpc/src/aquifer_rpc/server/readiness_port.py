@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final, cast
@@ -67,9 +68,7 @@ async def reporting_readiness(is_ready: Callable[[], bool]) -> AsyncIterator[Non
         return
     connections: _Connections = {}
     host, colon, port = listen.rpartition(":")
-    # Six digits are enough to exceed `_MAX_PORT`, so a longer number is not converted in full.
-    has_valid_port = colon and port.isascii() and port.isdigit() and 0 < int(port[:6]) <= _MAX_PORT
-    if not has_valid_port:
+    if not (colon and re.fullmatch("[0-9]{1,5}", port) and 0 < int(port) <= _MAX_PORT):
         raise _invalid(listen, "is not HOST:PORT; correct it")
     try:
         server = await asyncio.get_running_loop().create_server(
