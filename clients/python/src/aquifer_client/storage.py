@@ -70,10 +70,13 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
                 async for message in messages:
                     yield message
 
+            # `already_read` takes one of three forms:
+            # - For a large segment it is empty, and all messages are streamed.
+            # - For a small segment it has all messages, up to the finish message. They are joined
+            #   into one.
+            # - For a log that is longer than its declared size, it ends with a chunk of the log.
+            #   The messages are streamed, and the service refuses the copy.
             already_read = await read_if_small(data, messages, deadline_s)
-            # A copy that was read completely ends with its finish message, not with a chunk. A log
-            # that is longer than declared was read only in part; it is streamed, and the service
-            # refuses it.
             is_complete = bool(already_read) and not isinstance(already_read[-1], WireChunk)
             first = [whole_copy(already_read)] if is_complete else already_read
             return storage_convert.copy_result_from_pb(await upload.send(followed_by_rest(first)))
@@ -91,6 +94,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         )
         deadline_s = self._connection.config.stream_deadline_s
         fetch = self._storage.fetch_log_segment.within(deadline_s)
+        # `_pieces` sends the request, and checks the CRC and the position of each response.
         pieces = _pieces(fetch, request, metadata, start_position)
         async with aclosing(pieces) as contents:
             async for content in contents:
@@ -116,7 +120,8 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         )
         deadline_s = self._connection.config.stream_deadline_s
         fetch = self._storage.fetch_records.within(deadline_s)
-        async with aclosing(_pieces(fetch, request, metadata, None)) as contents:
+        # The service finds the byte position of `fetch_offset`, so any first position is accepted.
+        async with aclosing(_pieces(fetch, request, metadata, start_position=None)) as contents:
             async for content in contents:
                 yield content
 
@@ -134,10 +139,12 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
     async def delete_remains(
         self, topic_id_partition: TopicIdPartition, *, superseded: bool = False
     ) -> None:
-        """Erases what the store still has of a partition whose topic is deleted for good.
+        """Erases the leftover objects of a partition from the store.
 
-        With `superseded`, it instead erases a live partition's data that has no manifest and whose
-        offsets are in other segments.
+        By default, the partition's topic must be deleted for good, and all leftovers are erased.
+
+        With `superseded`, the partition is live and compacted. Segment data is then erased only if
+        it has no manifest and other segments hold its offsets.
         """
         request = pb.DeleteRemainsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), superseded=superseded
@@ -171,6 +178,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         warm = self._storage.warm_segment.within(deadline_s).routed_by(_affinity(metadata))
         answers = warm.send(request)
         warmed_bytes = 0
+        # Each answer reports the total so far, so the last answer is the result.
         async with aclosing(answers):
             async for answer in answers:
                 warmed_bytes = answer.warmed_bytes
@@ -193,7 +201,8 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
             metadata=convert.segment_metadata_to_pb(metadata)
         )
         previous = answer.previous_key_id if answer.HasField("previous_key_id") else None
-        return previous, answer.key_id if answer.HasField("key_id") else None
+        current = answer.key_id if answer.HasField("key_id") else None
+        return previous, current
 
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
         return await self._storage.manifest(metadata, _affinity(metadata))

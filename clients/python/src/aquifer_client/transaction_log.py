@@ -35,6 +35,8 @@ class GrpcTransactionLog:
         self._metadata = MetadataServiceClient(
             channel, deadline_s=_DEADLINE_S, limit=self._calls.singles
         )
+        # Concurrent `get` calls share requests, of which at most two are in progress. One bad id
+        # can make a request invalid, so the batcher splits such a request to isolate that id.
         self._reads = RequestBatcher(
             self._get_all,
             most_at_once=2,
@@ -58,7 +60,10 @@ class GrpcTransactionLog:
         return await self._reads.answer(transactional_id)
 
     async def _get_all(self, ids: Sequence[str]) -> list[Transaction | None]:
-        """Returns the state of each id in order. A response may cover only the first ids, so it asks for the rest."""
+        """Returns the transaction of each transactional id, in order, or None for an unknown id.
+
+        A response may answer only the first few ids. The remaining ids then go in another request.
+        """
         states: list[Transaction | None] = []
         while remaining := ids[len(states) :]:
             response = await self._metadata.get_transaction(

@@ -73,6 +73,7 @@ class GrpcWalStore:
         )
         read = self._read.routed_by(str(file).encode())
         is_small = 0 < size <= _ONE_MESSAGE_BYTES
+        # `_response_of` wraps the single response as a stream, so both cases are verified alike.
         responses = _response_of(read.send_for_one(request)) if is_small else read.send(request)
         async with aclosing(responses):
             pieces = [piece async for piece in verified_data(responses, file, position)]
@@ -158,9 +159,10 @@ async def _put_messages(
 
 
 def _grouped(sections: Sequence[WalSection]) -> list[list[Buffer]]:
-    """Groups the batches, in order, into groups of up to `MAX_DATA_BYTES`; a larger batch is alone in its group.
+    """Splits the batches of all sections, in order, into groups of up to `MAX_DATA_BYTES`.
 
-    Only one group is joined at a time, so the whole file is never copied at once.
+    A batch that exceeds the limit gets a group of its own. The caller joins and sends one group at
+    a time, which avoids a copy of the whole file in memory.
     """
     groups: list[list[Buffer]] = []
     remaining_bytes = 0

@@ -75,15 +75,19 @@ def select_backends(data_dir: Path, store: str | None, database: str | None) -> 
                 f"{data_dir} was created with --{option} {getattr(recorded, option)};"
                 f" use another --data folder for --{option} {value}"
             )
-        if value == "existing" and not os.environ.get(variable) and not _names_cloud(option):
-            raise InvalidConfigurationError(f"--{option} existing needs an address; set {variable}")
-        if value != "existing" and os.environ.get(variable):
+        address = os.environ.get(variable)
+        if value == "existing":
+            if not address and not _needs_no_address(option):
+                raise InvalidConfigurationError(
+                    f"--{option} existing needs an address; set {variable}"
+                )
+        elif address:
             logger.warning("variable_not_used", variable=variable, needs=f"--{option} existing")
     return selected
 
 
-def _names_cloud(option: str) -> bool:
-    """Whether the option is the store, and that is Google's or Azure's, which need no address."""
+def _needs_no_address(option: str) -> bool:
+    """Whether the option's backend works without an address, as Google's and Azure's stores do."""
     return option == "store" and os.environ.get("AQUIFER_STORAGE_BACKEND") in ("gcs", "azure")
 
 
@@ -94,7 +98,8 @@ def _recorded(data_dir: Path) -> Backends | None:
         values = json.loads(file.read_bytes())
         return Backends(store=Store(values["store"]), database=Database(values["database"]))
     except FileNotFoundError:
-        # Stored by 0.1.0: a folder without this record, which has the embedded backends.
+        # Stored by 0.1.0: a folder with data but without this file. That release always used the
+        # embedded backends, which keep their data in these two subfolders.
         used = is_dir(data_dir / "s3") and is_dir(data_dir / "postgres")
         return Backends() if used else None
     except (ValueError, KeyError, TypeError) as error:

@@ -53,10 +53,11 @@ def up(data_dir: Path, backends: Backends, options: Options) -> int:
         "--port-offset": options.port_offset,
         "--no-console": None if options.console is None else not options.console,
     }
+    # An option that the user has omitted is None.
     given = {name: value for name, value in flags.items() if value is not None}
     state = _running(data_dir)
     if state is None:
-        select_layout(data_dir, options)
+        select_layout(data_dir, options)  # Called only to reject invalid options before the start.
         data_dir.mkdir(parents=True, exist_ok=True)
         (data_dir / STATE_FILE).unlink(missing_ok=True)
         log_file = data_dir / "standalone.log"
@@ -153,7 +154,7 @@ def _as_arguments(options: dict[str, Any]) -> list[str]:
 def _check_options(data_dir: Path, given: dict[str, Any], state: dict[str, Any]) -> None:
     """Raises `PreconditionError` if the running cluster differs from an option that the user has given."""
     running = state["options"]
-    # On the command line, an empty `--otlp` stands for no endpoint.
+    # The user asks for no endpoint with `--otlp=""`, so a missing endpoint must equal "".
     running["--otlp"] = running.get("--otlp") or ""
     differing = {name: value for name, value in given.items() if running.get(name) != value}
     if not differing:
@@ -212,8 +213,11 @@ def _alive(pid: int) -> bool:
         return False
     except PermissionError:
         return True
-    # In this file, the state is the first field after the command name in parentheses.
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+        stat = Path(f"/proc/{pid}/stat").read_text()
     except FileNotFoundError:
-        return True
+        return True  # Not every system has /proc, and the signal did find the process.
+    # The text begins like `1234 (command name) Z`, where the state Z means a zombie.
+    _, _, after_name = stat.rpartition(")")
+    process_state = after_name.split()[0]
+    return process_state != "Z"

@@ -45,7 +45,8 @@ def main() -> None:
     try:
         code = arguments.run(arguments)
     except (AquiferError, KafkaException, OSError, TimeoutError, ValueError) as error:
-        # Some errors end with lines of a process's log.
+        # An error may end with lines of a process's log, so passwords in URLs are removed and the
+        # lines are escaped and indented.
         sys.exit(escaped_lines(without_url_passwords(f"aquifer-standalone: {error}"), "  "))
     sys.exit(code)
 
@@ -77,7 +78,12 @@ def _parser() -> argparse.ArgumentParser:
         command.set_defaults(run=lambda a, action=action: action(a.data))
 
     _add_broker_commands(commands)
+    _add_demo_commands(commands)
+    return parser
 
+
+def _add_demo_commands(commands: argparse._SubParsersAction[Parser]) -> None:
+    """Adds the commands `demo`, `demo-diskless` and `demo-kafka`."""
     demo = commands.add_parser("demo", help="tier a log to object storage and read it back")
     _add_demo_options(demo, "tier", "tier at least this much (default: 256, less for short lines)")
     demo.add_argument(
@@ -120,7 +126,6 @@ def _parser() -> argparse.ArgumentParser:
     kafka.add_argument("--megabytes", type=_count, default=96, help="tier at least this much")
     kafka.add_argument("--version", default=NEWEST, help="release of Apache Kafka")
     kafka.set_defaults(run=lambda a: asyncio.run(run_kafka_demo(a.data, a.megabytes, a.version)))
-    return parser
 
 
 def _add_demo_options(parser: argparse.ArgumentParser, verb: str, size_help: str) -> None:

@@ -22,14 +22,15 @@ def restart_advice(data_dir: Path, *options: str) -> str:
 
 
 def connection_instructions(data_dir: Path, state: Mapping[str, Any]) -> list[str]:
-    """Returns the lines that a shell needs to reach a running cluster, given the content of its state file.
+    """Returns the shell lines that a user pastes to connect to a running cluster.
 
-    There are none for a cluster with the default ports and without credentials.
+    `state` is the content of the cluster's state file. A cluster with the default ports and without
+    credentials needs no lines.
     """
     lines = []
     if state.get("options", {}).get("--port-offset"):
         lines.append("# Points the aquifer command at this cluster")
-        services = filter(state.__contains__, ("metadata", "manager", "storage"))
+        services = [name for name in ("metadata", "manager", "storage") if name in state]
         lines += [f"export AQUIFER_ADMIN_{name.upper()}={state[name]}" for name in services]
     if "credentials" in state:
         lines += client_instructions(Credentials(data_dir), state["bootstrap_servers"]).split("\n")

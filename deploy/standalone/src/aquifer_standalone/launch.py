@@ -47,23 +47,27 @@ def _check(result: int, what: str) -> None:
 def _become(libc: ctypes.CDLL, uid: int, gid: int, *, keep_file_access: bool) -> None:
     """Switches this process to another user and group.
 
-    With `keep_file_access` it keeps CAP_DAC_OVERRIDE, as an ambient capability so that it survives
-    exec.
+    With `keep_file_access`, the process keeps root's right to ignore file permissions, which is the
+    capability CAP_DAC_OVERRIDE. It drops all other capabilities.
     """
     if keep_file_access:
+        # By default, the change of user below would clear all capabilities.
         _check(libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0), "keep capabilities")
-        # Otherwise access(2), which PostgreSQL uses to find its programs, would ignore the
-        # capability.
+        # Without this bit, access(2) ignores the capabilities of a user other than root.
+        # PostgreSQL calls access(2) to find its programs.
         bits = libc.prctl(_PR_SET_SECUREBITS, _SECBIT_NO_SETUID_FIXUP, 0, 0, 0)
         _check(bits, "keep capabilities in access(2)")
     os.setgroups([])
     os.setresgid(gid, gid, gid)
     os.setresuid(uid, uid, uid)
     if keep_file_access:
+        # Reduce the effective, permitted and inheritable sets to this one capability. capset(2)
+        # takes two structures, for the capabilities 0 to 31 and 32 to 63.
         bit = 1 << _CAP_DAC_OVERRIDE
         header = _CapabilityHeader(_CAPABILITY_VERSION_3, 0)
         data = (_CapabilityData * 2)(_CapabilityData(bit, bit, bit), _CapabilityData(0, 0, 0))
         _check(libc.capset(ctypes.byref(header), data), "set capabilities")
+        # The capability survives the exec of the command only if it is in the ambient set too.
         raised = libc.prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, _CAP_DAC_OVERRIDE, 0, 0)
         _check(raised, "raise an ambient capability")
 

@@ -80,6 +80,7 @@ def select_layout(data_dir: Path, options: Options) -> Layout:
     recorded = _recorded(data_dir)
     is_record_incomplete = "coordinators" not in recorded
     if is_record_incomplete:
+        # The layout file is missing or old, so infer the absent options from the folder's files.
         recorded = _derived(data_dir, recorded) | recorded
     given = {name: value for name, value in asdict(options).items() if value is not None}
     given.pop("secure", None)  # It is not part of the layout.
@@ -94,8 +95,11 @@ def select_layout(data_dir: Path, options: Options) -> Layout:
 def _with_running(layout: Layout, count: int, data_dir: Path) -> Layout:
     """Returns the layout with `count` running brokers.
 
-    Brokers with a higher number may hold replicas, so they are kept as stopped brokers. The count
-    can change only if the running brokers are numbered from 1 without a gap.
+    Brokers 1 to `count` will run. Brokers numbered above `count` may hold replicas, so they stay in
+    the layout as stopped brokers.
+
+    Raises `InvalidConfigurationError` if the count must change but the running brokers have a gap
+    in their numbers, such as 1 and 3.
     """
     running = [n for n in range(1, layout.brokers + 1) if n not in layout.stopped_brokers]
     if count == len(running):
@@ -111,13 +115,18 @@ def _with_running(layout: Layout, count: int, data_dir: Path) -> Layout:
 
 
 def _recorded(data_dir: Path) -> dict[str, Any]:
-    """Returns the validated attributes of `Layout` that the folder's file has; none if there is no file."""
+    """Reads and validates the folder's layout file, and returns its values by `Layout` attribute.
+
+    An attribute that the file lacks is left out. The result is empty if there is no file.
+    """
     file = data_dir / _FILE
     try:
         values = json.loads(decode_edited_text(file.read_bytes()))
+        # JSON has neither tuples nor integer keys, so these two values are converted back.
         values["stopped_brokers"] = tuple(_checked(n, int) for n in values["stopped_brokers"])
         overrides = values["broker_overrides"].items()
         values["broker_overrides"] = {int(n): dict(properties) for n, properties in overrides}
+        # Each value must have the same type as the attribute's default.
         return {
             name: _checked(values[name], type(default))
             for name, default in asdict(Layout()).items()
@@ -146,36 +155,55 @@ def _derived(data_dir: Path, recorded: Mapping[str, Any]) -> dict[str, Any]:
     This serves a folder whose layout file is missing, as after a demo, or incomplete. `recorded`
     has the attributes in that file.
 
-    Stored by 0.3.0: a folder that records only some of them.
+    Stored by 0.3.0: a layout file that has only some of the attributes.
     """
-    logs, layout = data_dir / "logs", Layout(**recorded)
-    # Properties files do not prove that a broker has run, because a start that fails early leaves them too.
+    logs = data_dir / "logs"
+    layout = Layout(**recorded)
+    # A folder is new if it has no layout file, and no broker's directory or log. Properties files
+    # do not count, because a start that fails early leaves them too.
     if not recorded and not any((*data_dir.glob("broker-*/"), *logs.glob("broker-*.log"))):
         return {}
     brokers = _numbered(data_dir, "broker", "properties")
     derived: dict[str, Any] = {"brokers": max(brokers, default=0)}
     if coordinators := _numbered(logs, "coordinator", "log"):
         derived["coordinators"] = max(coordinators)
-    # Stored by 0.2.0: a folder without the file, whose lack of a console or a coordinator was no choice.
+    # A missing log shows that the user had turned the console or the coordinators off.
+    # Stored by 0.2.0: a folder without a layout file. There, a missing log does not reflect the
+    # user's choice, so such a folder keeps the defaults.
     if recorded and exists(logs / "metadata.log"):
         derived["console"] = exists(logs / "console.log")
         if brokers and not exists(logs / "coordinator.log"):
             derived["coordinators"] = 0
-    without_override = [
-        n for n in sorted(brokers) if _STATELESS not in layout.broker_overrides.get(n, {})
-    ]
-    if without_override:
-        # Prefer a running broker, because the file of a stopped one may be from an earlier start.
-        properties = load_properties(
-            brokers[min(without_override, key=layout.stopped_brokers.__contains__)]
-        )
-        derived["stateless"] = is_true(properties, _STATELESS)
-        derived["metadata_topic"] = "remote.log.metadata.manager.class.name" not in properties
-        endpoint = properties.get("aquifer.telemetry.endpoint", "")
-        # The console's collector is not the user's choice. Nor is a demo's, which had some free
-        # loopback port.
-        if endpoint != layout.collector and (recorded or LOOPBACK not in endpoint):
-            derived["otlp"] = endpoint
+    return derived | _derived_from_properties(brokers, layout, has_layout_file=bool(recorded))
+
+
+def _derived_from_properties(
+    brokers: Mapping[int, Path], layout: Layout, *, has_layout_file: bool
+) -> dict[str, Any]:
+    """Infers the attributes `stateless`, `metadata_topic` and `otlp` from one broker's properties.
+
+    `brokers` maps each broker's number to its properties file. The result is empty if no broker is
+    suitable.
+    """
+    # A broker with its own `broker.stateless` does not show the setting of the whole folder.
+    suitable = [n for n in sorted(brokers) if _STATELESS not in layout.broker_overrides.get(n, {})]
+    if not suitable:
+        return {}
+    # Prefer a running broker, because the file of a stopped broker may be from an earlier start.
+    running = [n for n in suitable if n not in layout.stopped_brokers]
+    chosen = running[0] if running else suitable[0]
+    properties = load_properties(brokers[chosen])
+    derived: dict[str, Any] = {
+        "stateless": is_true(properties, _STATELESS),
+        "metadata_topic": "remote.log.metadata.manager.class.name" not in properties,
+    }
+    # `otlp` holds only an endpoint that the user chose, and not one of the built-in collectors.
+    # A demo leaves no layout file, and its collector listened on some free loopback port.
+    endpoint = properties.get("aquifer.telemetry.endpoint", "")
+    is_console_collector = endpoint == layout.collector
+    is_demo_collector = not has_layout_file and LOOPBACK in endpoint
+    if not is_console_collector and not is_demo_collector:
+        derived["otlp"] = endpoint
     return derived
 
 

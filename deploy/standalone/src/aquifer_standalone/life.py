@@ -90,7 +90,10 @@ class ProcessRun:
                     if await self._spec.readiness():
                         return loop.time() - started_s
                 except Exception as raised:
+                    # A check that raises means "not ready yet". The last such error is reported
+                    # as the cause if the process never becomes ready.
                     error = raised
+                # Pause before the next check, but wake at once if the process exits.
                 await asyncio.wait({exited}, timeout=_PROBE_INTERVAL_S)
                 if (why := self._failure_reason(loop.time() - started_s)) is not None:
                     raise ProcessFailedError(why) from error

@@ -51,22 +51,26 @@ def _bind(port: int, *, reuse_address: bool = False) -> socket.socket | None:
 
 
 def _reserve(port: LoopbackPort) -> bool:
-    """Keeps other clusters on this machine from choosing the port while its process is starting or down.
+    """Locks a port number against other clusters on this machine. Returns False if it is locked.
 
-    The lock is the UDP port of the same number, and is held as long as `port` lives. Returns False
-    if that UDP port is taken.
+    The TCP port is unbound while its process is starting or down, so another cluster could choose
+    it. To prevent that, every cluster also binds the UDP port with the same number, as a lock.
     """
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as lock:
         try:
             lock.bind((LOOPBACK, port.number))
         except OSError:
             return False
+        # The detached socket stays open until `port` is garbage-collected.
         weakref.finalize(port, socket.close, lock.detach())
     return True
 
 
 def hold_port() -> LoopbackPort:
-    """Hold one free port outside the ephemeral range, or an ephemeral one when that range is crowded.
+    """Binds a free port, and holds it until it is released.
+
+    It tries random ports below the kernel's ephemeral range, because no outgoing connection can
+    take such a port while its process restarts. If all attempts fail, the kernel picks a port.
 
     Raises:
         OSError: no port can be bound at all.
@@ -75,7 +79,7 @@ def hold_port() -> LoopbackPort:
         holder = _bind(random.randint(_FIRST_PORT, _LAST_PORT))
         if holder is not None:
             port = LoopbackPort(holder)
-            if _reserve(port):
+            if _reserve(port):  # False if another cluster has chosen this number.
                 return port
             port.release()
     holder = socket.socket(socket.AF_INET, socket.SOCK_STREAM)

@@ -52,9 +52,11 @@ class ChildProcess:
         self.log_file = log_dir / f"{spec.name}.log"
         self._state = ProcessState.STOPPED
         self.restarts = 0
-        self._run: ProcessRun | None = None
-        self._task: asyncio.Task[None] | None = None
-        self._ready = asyncio.Event()
+        self._run: ProcessRun | None = None  # The latest run, which may have ended.
+        self._task: asyncio.Task[None] | None = None  # Runs and restarts the process until `stop`.
+        self._ready = asyncio.Event()  # Set while the current run is ready.
+        # The next three describe the runs since the last `start`: whether any run became ready, how
+        # many runs have ended, and the error of the last run that failed to start.
         self._was_ready = False
         self._ended_runs = 0
         self._last_error: Exception | None = None
@@ -92,6 +94,8 @@ class ChildProcess:
             raise RuntimeError(f"{self.spec.name} is already started")
         self._was_ready, self._ended_runs, self._last_error = False, 0, None
         self._task = asyncio.create_task(self._keep_running(), name=f"runs of {self.spec.name}")
+        # Wait until the process is ready, `_keep_running` gives up, or the time runs out. The check
+        # of `_ready` below reports the last two cases.
         waiting = asyncio.create_task(self._ready.wait())
         try:
             async with asyncio.timeout(self.spec.ready_timeout_s):
@@ -167,6 +171,7 @@ class ChildProcess:
             self._ended_runs += 1
             if not self._was_ready and self._ended_runs >= _MAX_START_ATTEMPTS:
                 return
+            # After a run that lasted long enough, the backoff starts over.
             if loop.time() - started_s >= policy.reset_after_s:
                 delay_s = policy.initial_s
             self._state = ProcessState.BACKING_OFF

@@ -55,6 +55,8 @@ class ReadReplica:
             )
         self.settings = settings
         self._stack = stack
+        # How many ports each kind of listener needs. "replica" is the brokers' client listener, and
+        # "replica-internal" is the second listener that they have in a secure stack.
         counts = {
             "replica-metadata": 1,
             "replica": settings.brokers,
@@ -62,7 +64,7 @@ class ReadReplica:
             "replica-console": int(settings.console),
         }
         self._ports = {name: held_ports(stack.settings, name, n) for name, n in counts.items()}
-        self._started: list[str] = []
+        self._started: list[str] = []  # The names of its processes, in the order of their start.
 
     @property
     def bootstrap(self) -> str:
@@ -82,8 +84,8 @@ class ReadReplica:
     async def start(self) -> None:
         """Starts the replica's processes, and returns when its brokers serve.
 
-        It also starts the stack's manager, which plans the reads, if the stack has none for lack of
-        broker nodes.
+        The replica's brokers need the stack's manager to plan their reads. A stack without broker
+        nodes runs no manager, so in that case this method starts one.
         """
         stack = self._stack
         await stack.postgres.create_database(self.settings.name.replace("-", "_"))
@@ -91,6 +93,7 @@ class ReadReplica:
             stack.credentials.admit_replica()
         await asyncio.gather(stack.start_manager(), self._add(self._metadata_spec()))
         specs = list(map(self._broker_spec, range(self.settings.brokers)))
+        # There is one console port if the replica has a console, and otherwise none.
         specs += map(self._console_spec, self._ports["replica-console"])
         await asyncio.gather(*map(self._add, specs))
 
@@ -139,15 +142,16 @@ class ReadReplica:
         stack, settings = self._stack, self.settings
         name, root = f"{settings.name}-{number + 1}", stack.supervisor.data_dir
         # The client port comes first. Only a secure stack has an internal port too.
-        ports = [
-            *self._ports["replica"][number : number + 1],
-            *self._ports["replica-internal"][number : number + 1],
-        ]
+        ports = [self._ports["replica"][number]]
+        if self._ports["replica-internal"]:
+            ports.append(self._ports["replica-internal"][number])
         properties = {
             "listeners": f"PLAINTEXT://{_address(ports[0])}",
             "log.dirs": str(root / name),
             "group.initial.rebalance.delay.ms": "0",
             "aquifer.read.replica.topics": settings.topics,
+            # The replica's own metadata service describes the replica's cluster. Segment metadata
+            # and records come from the services of the source cluster.
             "aquifer.metadata.endpoints": self.metadata,
             "remote.log.metadata.endpoints": stack.address("metadata"),
             "remote.log.storage.endpoints": stack.address("storage"),

@@ -31,9 +31,12 @@ STATE_FILE = "standalone.json"
 
 
 async def run_until_signal(data_dir: Path, backends: Backends, options: Options) -> int:
-    """Starts everything on the ports of the README, serves until SIGTERM or SIGINT, stops everything."""
+    """Runs the stack on its documented ports until SIGTERM or SIGINT, and returns the exit code."""
     layout = select_layout(data_dir, options)
+    # Telemetry goes to the user's `--otlp` endpoint. Without one, a stack with a console runs its
+    # own trace collector.
     runs_collector = layout.console and not layout.otlp
+    user_endpoint = layout.otlp or None
     settings = StackSettings(
         data_dir=data_dir,
         brokers=layout.brokers,
@@ -45,7 +48,7 @@ async def run_until_signal(data_dir: Path, backends: Backends, options: Options)
         stable_ports=True,
         port_offset=layout.port_offset,
         console=layout.console,
-        otlp_endpoint=layout.collector if runs_collector else layout.otlp or None,
+        otlp_endpoint=layout.collector if runs_collector else user_endpoint,
         console_shows_traces=runs_collector,
         backends=backends,
         secure=options.secure or is_secure(data_dir),
@@ -60,6 +63,7 @@ async def run_until_signal(data_dir: Path, backends: Backends, options: Options)
         )
 
     def on_ready() -> dict[str, Any]:
+        """Saves the options, prints how to connect, and returns the content of the state file."""
         backends.record(data_dir)
         layout.record(data_dir)
         state = describe(stack, replica)
@@ -80,12 +84,13 @@ async def _running(
 ) -> AsyncIterator[None]:
     """Runs the stack and the read replica, and serves control requests, while the context is open.
 
-    The trace collector outlasts them, so that the last spans have a receiver.
+    The trace collector starts first and stops last, so that it receives the processes' last spans.
     """
     async with AsyncExitStack() as running:
         if stack.settings.console_shows_traces:
             port = stable_port("collector", stack.settings.port_offset)
             credentials = stack.credentials
+            # In a secure stack, a query of the collector needs the viewer's or operator's token.
             tokens = (
                 [credentials.token_file(role) for role in (Role.VIEWER, Role.OPERATOR)]
                 if credentials
@@ -113,9 +118,10 @@ class BrokerRequests:
         self._layout = layout
 
     async def handle(self, request: Message) -> Message:
-        """Carries out a request, and returns the address of the process, with its number if it is a broker.
+        """Carries out a control request, and records the resulting layout in the data folder.
 
-        Stopping and starting are idempotent.
+        The response has the address of the broker or coordinator concerned, and for a broker also
+        its number. Stopping and starting a broker are idempotent.
         """
         stack, overrides = self._stack, dict(self._layout.broker_overrides)
         match request:
@@ -151,8 +157,11 @@ class BrokerRequests:
         known = sorted(stack.brokers + stack.stopped_brokers)
         if number not in known:
             raise InvalidRequestError(f"there is no broker {number}; the brokers are {known}")
-        if on != (number in stack.brokers):
-            await (stack.start_broker if on else stack.stop_broker)(number)
+        is_on = number in stack.brokers
+        if on and not is_on:
+            await stack.start_broker(number)
+        elif is_on and not on:
+            await stack.stop_broker(number)
 
 
 async def serve_until_signal(
@@ -160,7 +169,9 @@ async def serve_until_signal(
     state_file: Path,
     on_ready: Callable[[], dict[str, Any]],
 ) -> int:
-    """Keeps the context `suite` open until SIGTERM or SIGINT, and returns the exit code 0.
+    """Runs processes until SIGTERM or SIGINT, and returns the exit code 0.
+
+    Entering the context `suite` starts the processes, and leaving it stops them.
 
     A signal during start-up aborts the start. The state file exists exactly while everything is
     ready, and holds what `on_ready` returns.
@@ -171,6 +182,8 @@ async def serve_until_signal(
     assert own_task is not None
 
     def stop() -> None:
+        # The first signal during start-up cancels the start. Later signals do not cancel again,
+        # which would interrupt the cleanup.
         if not serving and not stopping.is_set():
             own_task.cancel()
         stopping.set()
@@ -189,41 +202,55 @@ async def serve_until_signal(
     except asyncio.CancelledError:
         if not stopping.is_set():
             raise
-        own_task.uncancel()
+        own_task.uncancel()  # `stop` cancelled the start, which counts as a normal exit.
     return 0
 
 
 def describe(stack: Stack, replica: ReadReplica | None = None) -> dict[str, Any]:
-    """Returns the content of the state file: the processes' addresses, and the options of `up` that are in effect."""
+    """Returns the content of the state file.
+
+    It has this process's id, the addresses of the stack's processes, and the options of `up` that
+    are in effect. `aquifer-standalone status` prints the entries in this order.
+    """
     settings = stack.settings
+    state: dict[str, Any] = {"pid": os.getpid(), "bootstrap_servers": stack.bootstrap}
+    if settings.console:
+        state["console"] = f"http://{stack.address('console')}"
     brokers = dict.fromkeys(stack.stopped_brokers, "stopped")
     brokers |= {number: stack.address("broker", number - 1) for number in stack.brokers}
-    parts = ("storage", "metadata", "manager", "s3", "emulator", "postgres")
+    for number in sorted(brokers):
+        state[f"broker_{number}"] = brokers[number]
+    for number, name in enumerate(stack.coordinators):
+        state[name.replace("-", "_")] = stack.address("coordinator", number)
+    for name in ("storage", "metadata", "manager", "s3", "emulator", "postgres"):
+        if stack.runs(name):
+            state[name] = stack.address(name)
+    if settings.console_shows_traces:
+        state["collector"] = settings.otlp_endpoint
+    if replica is not None:
+        state |= _replica_addresses(replica)
+    state["logs"] = str(stack.supervisor.data_dir / "logs")
+    if stack.credentials:
+        state["credentials"] = str(stack.credentials.folder)
+    state["options"] = _options_in_effect(stack, replica)
+    return state
+
+
+def _options_in_effect(stack: Stack, replica: ReadReplica | None) -> dict[str, Any]:
+    """Returns the value that each option of `up` has in a running stack."""
+    settings = stack.settings
     return {
-        "pid": os.getpid(),
-        "bootstrap_servers": stack.bootstrap,
-        **({"console": f"http://{stack.address('console')}"} if settings.console else {}),
-        **{f"broker_{number}": brokers[number] for number in sorted(brokers)},
-        **{
-            name.replace("-", "_"): stack.address("coordinator", number)
-            for number, name in enumerate(stack.coordinators)
-        },
-        **{name: stack.address(name) for name in parts if stack.runs(name)},
-        **({"collector": settings.otlp_endpoint} if settings.console_shows_traces else {}),
-        **({} if replica is None else _replica_addresses(replica)),
-        "logs": str(stack.supervisor.data_dir / "logs"),
-        **({"credentials": str(stack.credentials.folder)} if stack.credentials else {}),
-        "options": {
-            "--brokers": len(stack.brokers),
-            "--coordinators": len(stack.coordinators) or settings.coordinators,
-            "--stateless": is_true(settings.broker, "broker.stateless"),
-            "--read-replica": replica.settings.brokers if replica else 0,
-            "--replica-topics": replica.settings.topics if replica else None,
-            "--secure": settings.secure,
-            "--otlp": None if settings.console_shows_traces else settings.otlp_endpoint,
-            "--port-offset": settings.port_offset,
-            "--no-console": not settings.console,
-        },
+        "--brokers": len(stack.brokers),
+        # A stack without brokers runs no coordinators, and reports the configured number instead.
+        "--coordinators": len(stack.coordinators) or settings.coordinators,
+        "--stateless": is_true(settings.broker, "broker.stateless"),
+        "--read-replica": replica.settings.brokers if replica else 0,
+        "--replica-topics": replica.settings.topics if replica else None,
+        "--secure": settings.secure,
+        # The address of the console's own trace collector does not come from `--otlp`.
+        "--otlp": None if settings.console_shows_traces else settings.otlp_endpoint,
+        "--port-offset": settings.port_offset,
+        "--no-console": not settings.console,
     }
 
 

@@ -147,14 +147,19 @@ class Stack:
     """
 
     def __init__(self, settings: StackSettings) -> None:
+        """Reserves the ports and writes the configuration files, but starts no process."""
         settings.data_dir.mkdir(parents=True, exist_ok=True)
         self.settings = settings
         self._root = settings.data_dir.resolve()
+        # Part -> its ports. The list is empty if the stack does not run the part.
         self._ports = _ports(settings)
+        # Broker id -> the properties that apply to that broker alone.
         self._added_properties = dict(settings.broker_overrides)
+        # The ids of the brokers that are meant to run.
         self._brokers = set(range(1, settings.brokers + 1)) - set(settings.stopped_brokers)
+        # A stopped broker keeps its port numbers, but the ports are not held while it is stopped.
         for name in filter(self.runs, _BROKER_LISTENERS):
-            release_all(self._ports[name][number - 1] for number in self.stopped_brokers)
+            release_all(self._ports[name][broker_id - 1] for broker_id in self.stopped_brokers)
         self.credentials = Credentials(self._root) if settings.secure else None
         self._postgres = self._postgres_server()
         self._s3 = self._s3_server()
@@ -231,7 +236,7 @@ class Stack:
         return self._root / f"{kind}-{broker_id}"
 
     async def add_broker(self, properties: Mapping[str, str] | None = None) -> int:
-        """Starts one more broker, at a new address, and returns its N once it is ready.
+        """Starts one more broker, at a new address, and returns its `broker_id` once it is ready.
 
         `properties` override those of the settings. Calls may run concurrently.
 
@@ -242,12 +247,13 @@ class Stack:
         if not self.runs("broker"):
             raise PreconditionError("a stack without brokers has no manager; start with brokers=1")
         number = len(self._ports["broker"])
+        broker_id = number + 1
         self._hold_broker_ports(number)
-        self._added_properties[number + 1] = dict(properties or {})
+        self._added_properties[broker_id] = dict(properties or {})
         await self._start_added_broker(number)
-        self._brokers.add(number + 1)
+        self._brokers.add(broker_id)
         self._write_client_files()
-        return number + 1
+        return broker_id
 
     async def add_coordinator(self) -> str:
         """Starts one more coordinator, and returns its address once it is ready. Calls must not overlap.
@@ -262,6 +268,7 @@ class Stack:
             self.credentials.admit_coordinator()
         ports = self._ports["coordinator"]
         number = len(ports)
+        # This extends the stack's own list, in which `_coordinator_spec` looks up the new port.
         ports += held_ports(self.settings, "coordinator", 1, after=number)
         try:
             await self.supervisor.add(self._coordinator_spec(number))
@@ -343,11 +350,18 @@ class Stack:
     def wal_keys(self, *, coordinated: bool | None = None) -> list[str]:
         """Returns the keys of the WAL files in the bucket. Blocks.
 
-        With `coordinated` True or False, it returns only those of coordinated or of leader-based
-        topics.
+        Args:
+            coordinated: True selects only the files of coordinated topics, and False only the files
+                of leader-based topics. None selects all.
         """
-        keys, namespace_end = self.object_sizes("wal/"), f"{wal_namespace('')}/"
-        return [key for key in keys if coordinated in (None, namespace_end in key)]
+        keys = list(self.object_sizes("wal/"))
+        if coordinated is None:
+            return keys
+        # The files of coordinated topics are in a folder of their own, whose name has this suffix.
+        coordinated_suffix = f"{wal_namespace('')}/"
+        if coordinated:
+            return [key for key in keys if coordinated_suffix in key]
+        return [key for key in keys if coordinated_suffix not in key]
 
     def on_these_services(self, settings: KafkaSettings) -> KafkaSettings:
         """The settings of a Kafka cluster with the addresses of this stack's services."""
@@ -370,7 +384,11 @@ class Stack:
         return is_true(properties, "broker.stateless")
 
     def _hold_broker_ports(self, number: int) -> None:
-        """Holds all ports of a new broker or none, so that the lists of ports stay aligned."""
+        """Reserves a port for each listener of a new broker.
+
+        The ports are added to `_ports` only after all of them are reserved. A failure thus leaves
+        the lists equally long, so that one index selects the same broker in each list.
+        """
         held = {
             name: held_ports(self.settings, name, 1, after=number)
             for name in filter(self.runs, _BROKER_LISTENERS)
@@ -488,9 +506,10 @@ class Stack:
     def console_spec(self, port: LoopbackPort) -> ProcessSpec:
         """Returns the spec of the console's process.
 
-        The spec sets every variable that names a cluster, even if only to an empty value, because
-        the variables inherited from the shell may name another cluster.
+        The console inherits the shell's variables, which may point to another cluster. So the spec
+        overrides every address and credential variable, with an empty value if it has no other.
         """
+        # A stack without a manager gives the console the address that its manager would have.
         default_manager = f"{LOOPBACK}:{stable_port('manager', self.settings.port_offset)}"
         values = dict.fromkeys(_CREDENTIAL_VARIABLES, "") | {
             "METADATA": self.address("metadata"),
@@ -550,18 +569,16 @@ class Stack:
         topic_variables = {"AQUIFER_MANAGER_METADATA__CLASS_NAME": TOPIC_MANAGER}
         # The manager reports failed deletions through these brokers. Without broker nodes it
         # deletes nothing, and so has no failure to report.
-        failure_bootstrap = (
-            (self.bootstrap or self.address("broker")) if self.runs("broker") else None
-        )
+        failure_variables: dict[str, str] = {}
+        if self.runs("broker"):
+            # `bootstrap` is empty if all brokers are stopped.
+            bootstrap = self.bootstrap or self.address("broker")
+            failure_variables["AQUIFER_MANAGER_DELETION_FAILURE_BOOTSTRAP_SERVERS"] = bootstrap
         return {
             "AQUIFER_MANAGER_STORAGE__ENDPOINTS": self._storage_addresses(),
             "AQUIFER_MANAGER_METADATA__ENDPOINTS": self.address("metadata"),
             "AQUIFER_MANAGER_DATA_DIR": str(self._root / "manager"),
-            **(
-                {"AQUIFER_MANAGER_DELETION_FAILURE_BOOTSTRAP_SERVERS": failure_bootstrap}
-                if failure_bootstrap
-                else {}
-            ),
+            **failure_variables,
             **(topic_variables if self.settings.metadata_topic else {}),
             **self.settings.manager,
         }

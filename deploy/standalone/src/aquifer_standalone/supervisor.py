@@ -148,11 +148,13 @@ def supervisor_pid(data_dir: Path) -> int | None:
         handle = os.open(data_dir / _LOCK_FILE, os.O_RDONLY)
     except FileNotFoundError:
         return None
-    # A running supervisor holds the lock, and has written its pid into the file.
+    # A running supervisor holds the lock, so getting the lock means that no supervisor runs.
     try:
         fcntl.flock(handle, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
-        return int(os.read(handle, 32) or 0) or None
+        # The file is empty for a moment, between the supervisor's locking it and writing its pid.
+        pid = int(os.read(handle, 32) or 0)
+        return pid or None
     finally:
         os.close(handle)
     return None
@@ -161,7 +163,8 @@ def supervisor_pid(data_dir: Path) -> int | None:
 def _dependencies(children: Mapping[str, ChildProcess]) -> dict[str, set[str]]:
     """Returns the processes that each process depends on, or raises an error for an unknown name or a cycle."""
     graph = {name: set(child.spec.depends_on) for name, child in children.items()}
-    if unknown := set().union(*graph.values()) - graph.keys():
+    all_dependencies: set[str] = set().union(*graph.values())
+    if unknown := all_dependencies - graph.keys():
         raise InvalidConfigurationError(f"unknown processes: {', '.join(sorted(unknown))}")
     try:
         graphlib.TopologicalSorter(graph).prepare()

@@ -48,6 +48,7 @@ class _Counters(metrics_rpc.MetricsServiceServicer):
                             instance,
                             frozenset(attributes_of(point.attributes).items()),
                         )
+                        # A point sets only one of these two fields, and the other reads as 0.
                         self.values[key] = point.as_int or point.as_double
                         self.values.move_to_end(key)
         while len(self.values) > COLLECTED_SERIES.most:

@@ -65,7 +65,8 @@ def _any_user() -> pwd.struct_passwd:
         raise InvalidConfigurationError(
             "PostgreSQL refuses to run as root and the system has no other user"
         )
-    return min(users, key=lambda entry: entry.pw_name != _PREFERRED_USER)
+    preferred = (entry for entry in users if entry.pw_name == _PREFERRED_USER)
+    return next(preferred, users[0])
 
 
 def _closed_to_others(path: Path) -> bool:

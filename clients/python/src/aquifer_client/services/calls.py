@@ -156,9 +156,9 @@ class ServiceClient:
         return self._deadline_s if options.deadline_s is None else options.deadline_s
 
     def _callable[Request, Response](self, shape: _Shape, method: Method[Request, Response]) -> Any:
-        """Returns gRPC's callable for a method, which is created at the first use and then cached.
+        """Returns gRPC's callable for an RPC. The callable is created at first use, and cached.
 
-        `shape` is the name of the channel's method that creates it.
+        `shape`, such as "unary_stream", names the channel's function that creates the callable.
         """
         if (bound := self._callables.get((shape, method))) is None:
             bound = getattr(self.channel, shape)(
@@ -293,7 +293,7 @@ class Rpc[Call]:
 
     @cached_property
     def path(self) -> str:
-        """The path by which gRPC calls it."""
+        """The RPC's path, such as `/grpc.health.v1.Health/Check` for the attribute `_check`."""
         name = self._attribute.title().replace("_", "")
         services = self._response.DESCRIPTOR.file.services_by_name.values()
         [service] = (service for service in services if name in service.methods_by_name)

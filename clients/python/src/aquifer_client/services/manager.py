@@ -156,11 +156,11 @@ class ManagerServiceClient(ServiceClient):
         reach_bytes: int = 0,
         fresh: bool = False,
     ) -> FetchPlan:
-        """Returns the plan of a read, which says where its records are, without the records themselves.
+        """Asks the manager which remote segments a read needs, without reading any records.
 
         Args:
-            reach_bytes: How many bytes a reusable plan should cover, or 0 for a plan that is used
-                once.
+            reach_bytes: For a caller that reuses the plan for later reads, how many bytes from the
+                fetch offset the plan should cover. It is 0 if the plan is used only once.
             fresh: Bypasses the manager's caches, because an earlier plan named a missing segment.
 
         Raises:

@@ -135,8 +135,8 @@ class MetadataServiceClient(MetadataRpcs):
     ) -> list[TopicResult]:
         """Creates topics, and returns one result for each. It is not idempotent, and so not retried.
 
-        `unchecked_id` is a topic id that the first topic should reuse. It is passed on as the user
-        typed it, and the service validates it.
+        With `unchecked_id`, the first of `topics` gets that topic id instead of a new one. The id
+        is the user's raw text, which only the service validates.
         """
         messages = list(map(new_topic_to_pb, topics))
         if unchecked_id is not None:
@@ -245,7 +245,10 @@ class MetadataServiceClient(MetadataRpcs):
         )
 
     async def groups_with_state(self, share_topic_id: str = "") -> list[str]:
-        """Lists the groups with stored members or, for a topic's id, the share groups that read it."""
+        """Lists the ids of the groups whose members are stored.
+
+        With `share_topic_id`, it instead lists the share groups that read the topic with that id.
+        """
         return await read_pages(
             lambda last: self.list_group_states(
                 share_topic_id=share_topic_id, page_size=PAGE_SIZE, after=last or ""
@@ -259,6 +262,8 @@ class MetadataServiceClient(MetadataRpcs):
         """Reads a group's offsets in some partitions, or in all if none is named."""
 
         async def read(some_partitions: Sequence[pb.TopicPartition]) -> list[pb.GroupOffset]:
+            """Reads all pages of the group's offsets in `some_partitions`."""
+            # `last` is the last offset of the previous page, or None for the first page.
             return await read_pages(
                 lambda last: self.fetch_offsets(
                     group_id=group_id,
@@ -271,13 +276,15 @@ class MetadataServiceClient(MetadataRpcs):
 
         wanted = partitions_to_pb(partitions)
         offsets: list[GroupOffset] = []
-        # With no partition named, one request with an empty list asks for all.
+        # A request names at most `PAGE_SIZE` partitions. If `wanted` is empty, `or 1` makes the
+        # loop run once with an empty list, which asks for all partitions.
         for start in range(0, len(wanted) or 1, PAGE_SIZE):
             offsets += map(group_offset_from_pb, await read(wanted[start : start + PAGE_SIZE]))
         return offsets
 
     async def share_states(self, group_id: str) -> list[ShareState]:
         """Reads the state of a share group in each of its partitions."""
+        # `last` is the last state of the previous page, or None for the first page.
         states: list[groups_pb.ShareState] = await read_pages(
             lambda last: self.list_share_states(
                 group_id=group_id,
@@ -292,7 +299,11 @@ class MetadataServiceClient(MetadataRpcs):
     # The bounds of logs
 
     async def declare_log_starts(self, starts: Iterable[Declaration]) -> None:
-        """Announces log starts before records are deleted, so that the audit does not report a loss."""
+        """Tells the metadata service the new log start offsets of partitions.
+
+        Call it before the records below those offsets are deleted, so that the audit does not
+        report the records as lost. `is_untiered` says that the log was not tiered at the deletion.
+        """
         await self._declare_log_starts(
             starts=[
                 audit_pb.LogStart(
@@ -310,8 +321,8 @@ class MetadataServiceClient(MetadataRpcs):
     ) -> None:
         """Accepts gaps in a topic as lost, which lets consumers skip their offsets.
 
-        For `moved_partitions`, it first accepts the losses in their recorded bounds, without
-        recording those as gaps.
+        `moved_partitions` names partitions whose log start may have risen, or whose log end may
+        have fallen, through a loss. Such losses are accepted first, and are not recorded as gaps.
         """
         if moved_partitions:
             await self._accept_gaps(topic_id=topic_id, moved_partitions=moved_partitions)
@@ -321,7 +332,11 @@ class MetadataServiceClient(MetadataRpcs):
     async def source_ranges(
         self, partitions: Iterable[TopicIdPartition], *, retry: bool = True
     ) -> list[SourceRange]:
-        """Returns, in order, the range of offsets that the remote segments of each partition hold."""
+        """Returns the range of offsets that each partition has in remote segments.
+
+        The ranges are in the order of `partitions`. Each request names as many partitions as the
+        service's limit allows.
+        """
         ranges: list[SourceRange] = []
         for page in batched(partitions, SOURCE_RANGES.most, strict=False):
             response = await self.describe_source_ranges.retrying(retry)(
@@ -342,9 +357,11 @@ class MetadataServiceClient(MetadataRpcs):
     async def segments(
         self, partition: TopicIdPartition, at_ms: int | None = None, segment_id: str | None = None
     ) -> list[RemoteLogSegmentMetadata]:
-        """Lists a partition's segments in any state by start offset, now or at a past time.
+        """Lists a partition's remote segments, whatever their state, ordered by start offset.
 
-        With `segment_id`, it lists only that segment.
+        Args:
+            at_ms: List the segments as they were at this past time. None means the present.
+            segment_id: List only the segment with this id. None lists all segments.
 
         Raises:
             OffsetOutOfRangeError: The history does not reach back to `at_ms`.
@@ -371,7 +388,11 @@ class MetadataServiceClient(MetadataRpcs):
     async def record_deletions(
         self, partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
     ) -> bool:
-        """Records a step for segments of a partition, or returns False if each needs its own update."""
+        """Records one step of deletion for several segments of a partition, in one call.
+
+        Returns False, and changes nothing, if any of the segments cannot take the step. The caller
+        then updates the segments one by one.
+        """
         request = deletions_request(partition, ids, step)
         return (await self.record_segment_deletions.send(request)).is_recorded
 

@@ -14,7 +14,9 @@ async def read_pages[Response: Page, Item](
     ask_after: Callable[[Item | None], Awaitable[Response]],
     items_of: Callable[[Response], Iterable[Item]],
 ) -> list[Item]:
-    """Returns all items of a paged list. The pages are no snapshot, and each has its own deadline.
+    """Reads a list page by page, and returns all of its items.
+
+    Each page is a separate call with its own deadline, so the list may change between pages.
 
     Args:
         ask_after: Asks for the page after an item. It gets None for the first page.

@@ -67,8 +67,8 @@ class CacheFile:
     def _open(self, topic_id: str) -> sqlite3.Connection:
         """Returns the connection, opening and checking the file on first use.
 
-        Raises `sqlite3.DatabaseError` if the file is damaged, has another format, or caches another
-        metadata topic than `topic_id`.
+        Raises `sqlite3.DatabaseError` if the file is damaged, has another format, or was filled
+        from a metadata topic whose id is not `topic_id`.
         """
         if self._database is None:
             # The shutdown record is checked first, since opening may change the file's time.
@@ -76,18 +76,20 @@ class CacheFile:
             self._database = database = sqlite3.connect(self._path or "", timeout=0)
             database.executescript(_PRAGMAS)
             (version,) = database.execute("PRAGMA user_version").fetchone()
-            if version == 0:
+            if version == 0:  # The file is new.
                 database.executescript(SCHEMA)
             elif version != SCHEMA_VERSION:
                 raise sqlite3.DatabaseError(f"it has format {version}")
-            elif not was_clean and database.execute("PRAGMA integrity_check(1)").fetchall() != [
-                ("ok",)
-            ]:
-                raise sqlite3.DatabaseError("it failed the integrity check")
+            elif not was_clean:
+                verdict = database.execute("PRAGMA integrity_check(1)").fetchall()
+                if verdict != [("ok",)]:
+                    raise sqlite3.DatabaseError("it failed the integrity check")
+        # `_topic_id` remembers the last id that passed this check, which saves the query.
         if topic_id != self._topic_id:
-            if self._database.execute(
+            rows_of_other_topics = self._database.execute(
                 "SELECT 1 FROM position WHERE topic_id <> ?", (topic_id,)
-            ).fetchall():
+            ).fetchall()
+            if rows_of_other_topics:
                 raise sqlite3.DatabaseError("it belongs to another topic")
             self._topic_id = topic_id
         return self._database
@@ -117,10 +119,12 @@ class CacheFile:
         """
         if self._database is not None:
             self._database.close()
-        path, self._database, self._path = self._path, None, None
-        is_path_unusable = isinstance(error, OSError) or getattr(
-            error, "sqlite_errorname", ""
-        ).startswith(_UNUSABLE)
+        self._database = None
+        path = self._path
+        # None selects a temporary file. The path is restored below, once the bad file is deleted.
+        self._path = None
+        sqlite_error_name = getattr(error, "sqlite_errorname", "")
+        is_path_unusable = isinstance(error, OSError) or sqlite_error_name.startswith(_UNUSABLE)
         if path is not None and not is_path_unusable:
             with suppress(OSError):
                 for suffix in ("-wal", ""):

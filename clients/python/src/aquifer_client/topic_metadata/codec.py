@@ -91,12 +91,10 @@ def encode(record: Segment | Update) -> bytes:
 
 
 def _read_partition(reader: _Reader) -> partition_pb2.TopicIdPartition:
-    topic, topic_id, partition = (
-        reader(readers.read_compact_string),
-        reader.uuid(),
-        reader(readers.read_int32),
-    )
-    reader.tagged_fields()
+    topic = reader(readers.read_compact_string)
+    topic_id = reader.uuid()
+    partition = reader(readers.read_int32)
+    reader.tagged_fields()  # Skipped.
     return partition_pb2.TopicIdPartition(topic=topic, topic_id=topic_id, partition=partition)
 
 
@@ -154,9 +152,10 @@ def _read_update(reader: _Reader) -> Update:
 
 
 def _read_partition_delete(reader: _Reader) -> PartitionDelete:
+    """Reads a record about a partition's deletion, and keeps only whether the deletion finished."""
     partition = _read_partition(reader)
-    reader(readers.read_int32)  # broker
-    reader(readers.read_int64)  # time
+    reader(readers.read_int32)  # Skips the broker id.
+    reader(readers.read_int64)  # Skips the event's timestamp.
     state = reader(readers.read_int8)
     reader.tagged_fields()
     return PartitionDelete(
@@ -191,7 +190,8 @@ def _write_segment(writer: BytesIO, segment: Segment) -> None:
     writers.write_int32(writer, i32(segment.segment_size_bytes))
     writers.write_nullable_compact_string(writer, _custom_metadata(segment))
     writers.write_int8(writer, i8(segment.state - 1))  # Kafka's value is protobuf's minus one.
-    tagged_field_count = int(segment.txn_index_empty)
+    # `txn_index_empty` is the only tagged field, and is omitted if it is false.
+    tagged_field_count = 1 if segment.txn_index_empty else 0
     writers.write_unsigned_varint(writer, uvarint(tagged_field_count))
     if segment.txn_index_empty:
         writers.write_tagged_field(

@@ -100,10 +100,14 @@ class CommandLog:
         self._service = MetadataServiceClient(channel)
         self._kafka = KafkaLog(channel, config)
         self._cache = CacheFile(config.cache_file)
+        # The sources whose replay has begun but not finished. The background consumer finishes it.
         self._lagging_sources: set[int] = set()
+        # A lock for each source, so that only one task at a time fetches the source's records.
         self._reading: KeyedLocks[int] = KeyedLocks()
-        self._replaying = asyncio.Lock()  # lets lookups run between batches
-        # By record key, the replay outcomes of the writes in progress: a rejection, or None for success.
+        # Only one replay at a time is queued in the cache's thread, so lookups run between replays.
+        self._replaying = asyncio.Lock()
+        # Key of a record that is being written -> an outcome for each time it has been replayed.
+        # An outcome is the error that rejected the command, or None for success.
         self._outcomes: dict[bytes | None, list[AquiferError | None]] = {}
         self._leaders = SupervisedLoop(
             "metadata topic leaders", self._poll_leaders, interval_s=2, backoff_max_s=2
@@ -124,15 +128,20 @@ class CommandLog:
         await self._running.aclose()
 
     async def read[T](self, tip: TopicIdPartition, query: Callable[[PartitionView], T]) -> T:
-        """Runs `query` on a partition's cached state, once that includes every write completed before the call."""
+        """Runs `query` on a user partition's cached state, and returns the result.
+
+        The cache first catches up, so the query sees every write that completed before this call.
+        """
 
         async def attempt(topic: TopicInfo) -> T:
             source = _source(topic, tip)
             end = await self._sync(topic, source)
 
             def work(database: sqlite3.Connection) -> T:
+                """Checks that the cache of the source is usable, and runs the query."""
                 position = _Position.load(database, source)
                 if position.next_offset < end:
+                    # `_sync` had reached `end`, so the cache has been discarded since then.
                     raise not_ready("its local cache is being rebuilt")
                 if not position.has_header:
                     raise records_lost(source)
@@ -178,16 +187,20 @@ class CommandLog:
         and then the outcome of its first replay counts.
         """
         records = _records(commands)
+        # Each record gets an empty list. `_replay` appends the record's outcome to that list.
         outcomes = [self._outcomes.setdefault(record.key, []) for record in records]
 
         async def attempt(topic: TopicInfo) -> None:
+            """Appends and replays the records, unless all of them have an outcome already."""
             source = source_in(topic)
-            # Syncing first avoids an append to a source that has lost records. It may also replay
-            # the commands of an earlier attempt: each list in `outcomes` is empty until then.
+            # Syncing first avoids an append to a source that has lost records. It also replays any
+            # records that an earlier attempt appended, which gives them their outcomes.
             await self._sync(topic, source)
             if not all(outcomes):
-                await self._catch_up(topic, source, await self._kafka.append(source, records))
+                end = await self._kafka.append(source, records)
+                await self._catch_up(topic, source, end)
             if not all(outcomes):
+                # The append was acknowledged, but the replay did not find all of its records.
                 raise records_lost(source)
 
         try:
@@ -205,21 +218,23 @@ class CommandLog:
         Only an `UnavailableError` with `retry_after_ms` is retried. At the deadline, the last such
         error is raised.
         """
-        failure: AquiferError = not_ready("this process is still catching up with it")
-        failures = 0
+        # This error is raised if the first attempt is still running at the deadline.
+        last_error: AquiferError = not_ready("this process is still catching up with it")
+        failure_count = 0
         try:
             async with asyncio.timeout(self._config.wait_s):
                 while True:
                     try:
                         return await attempt(await self._topic())
                     except UnavailableError as error:
-                        self._leaders.wake()
+                        self._leaders.wake()  # The topic's leaders may have changed.
                         if error.retry_after_ms is None:
                             raise
-                        failure, failures = error, failures + 1
-                    await asyncio.sleep(_BACKOFF.delay_s(failures))
+                        last_error = error
+                        failure_count += 1
+                    await asyncio.sleep(_BACKOFF.delay_s(failure_count))
         except TimeoutError:
-            raise failure from None
+            raise last_error from None
 
     async def _topic(self) -> TopicInfo:
         """Returns the metadata topic, or raises an error if it is missing, in another state or misconfigured."""
@@ -229,6 +244,7 @@ class CommandLog:
         if topic is None or state is TopicState.RETIRED:
             raise not_ready(f"the cluster does not use one; start its brokers, or {USE_POSTGRESQL}")
         if state is not self.state:
+            # If the topic is new, the background consumer has to activate it.
             self._consumer.wake()
             raise not_ready(f"its state is {state}")
         self._config.check_matches(topic)
@@ -242,8 +258,8 @@ class CommandLog:
         """Does one pass of the background work.
 
         For a new topic, it writes the missing headers and activates the topic. For a topic in use,
-        it replays the sources of the assigned partitions, and those on which a call has fallen
-        behind.
+        it replays the sources of the assigned partitions. It also finishes the replays that reads
+        and writes left unfinished when they timed out.
         """
         if (topic := self._kafka.topic) is None:
             return
@@ -253,9 +269,9 @@ class CommandLog:
             await self._service.activate_metadata_topic(topic_id=str(topic.topic_id))
             await self._kafka.refresh()
         elif state_of(topic) is self.state:
-            sources = self._lagging_sources.intersection(every_source) | {
-                _source(topic, tip) for tip in self.assigned
-            }
+            unfinished_sources = self._lagging_sources.intersection(every_source)
+            assigned_sources = {_source(topic, tip) for tip in self.assigned}
+            sources = unfinished_sources | assigned_sources
             await gather_all(self._sync(topic, source) for source in sources)
 
     async def _initialize(self, topic: TopicInfo, source: int) -> None:
@@ -276,9 +292,9 @@ class CommandLog:
         if end < replayed:
             raise records_lost(source)
         if end > replayed:
-            self._lagging_sources.add(
-                source
-            )  # the consumer continues if this call runs out of time
+            # If this call times out, the source stays in the set, and the background consumer
+            # finishes the replay.
+            self._lagging_sources.add(source)
             await self._catch_up(topic, source, end)
         self._lagging_sources.discard(source)
         return end
@@ -287,7 +303,8 @@ class CommandLog:
         """Fetches and replays the records of a source until the cache has reached the offset `end`."""
         async with self._reading.hold(source):
             reached = (await self._position(topic, source)).next_offset
-            # Reading the last replayed record again shows whether the log was truncated and refilled.
+            # The first fetch includes the last replayed record. `_replay` compares that record's
+            # key with the cached key, to detect a log that was truncated and then refilled.
             offset = max(0, reached - 1)
             while reached < end:
                 batches = await self._kafka.fetch(source, offset)
@@ -326,10 +343,13 @@ class CommandLog:
 def _apply(
     database: sqlite3.Connection, topic: TopicInfo, source: int, position: _Position, record: Record
 ) -> AquiferError | None:
-    """Applies one record's command, and returns its rejection, or None if it is accepted.
+    """Applies one record's command. Returns the error that rejects it, or None if it is accepted.
 
-    A header or a seal changes only `position`. A command of an unknown kind raises an error, which
-    stops the replay.
+    A returned error affects only this command, and the replay continues. A command of an unknown
+    kind instead raises an error, which stops the replay.
+
+    A header or a seal changes only `position`. Other commands are accepted only after the source's
+    header and before its seal.
     """
     command = _command(record)
     if command.kind not in pb.CommandKind.values():
@@ -338,7 +358,9 @@ def _apply(
         logger.warning("foreign_metadata_record", partition=source, offset=record.offset)
         return CorruptRecordError("the record has no command")
     if command.kind == pb.COMMAND_KIND_HEADER:
-        position.has_header |= command.topic_id == str(topic.topic_id)
+        # A header counts only if it was written for this metadata topic.
+        if command.topic_id == str(topic.topic_id):
+            position.has_header = True
     elif not position.has_header:
         return records_lost(source)
     elif command.kind == pb.COMMAND_KIND_SEAL:

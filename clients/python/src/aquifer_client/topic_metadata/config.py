@@ -46,6 +46,8 @@ class TopicManagerConfig:
     @classmethod
     def parse(cls, configs: Mapping[str, str]) -> Self:
         """Parses the properties, and raises `InvalidConfigurationError` for an invalid one."""
+        # Each recognised property is popped from `rest`, also by `_count`. The properties that
+        # remain configure the connection to the metadata service.
         rest = dict(configs)
         servers = rest.pop(f"{_CLIENT_PREFIX}bootstrap.servers", "")
         security = {
@@ -83,8 +85,9 @@ class TopicManagerConfig:
     def check_listener(self, protocols: Mapping[str, str]) -> None:
         """Raises `InvalidConfigurationError` if these properties cannot connect to a broker.
 
-        `protocols` has the security protocol of each of the broker's listeners. Nothing is checked
-        if `bootstrap_servers` selects the listener.
+        `protocols` maps the name of each of the broker's listeners to its security protocol. The
+        listener to check is the configured one, or else the broker's first. If only
+        `bootstrap_servers` is set, those addresses select the listener and nothing is checked.
         """
         if self.listener is None and self.bootstrap_servers:
             return

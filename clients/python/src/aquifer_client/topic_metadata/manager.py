@@ -204,8 +204,9 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
-        """Returns each partition's summary, or None if the version given with the partition is still current.
+        """Returns a summary for each partition that has changed, and None for each other one.
 
+        Each element of `partitions` is a partition and the version of it that the caller knows.
         This implements the capability `PartitionSummaries`.
         """
         if len(partitions) > MAX_SUMMARIES:
@@ -238,8 +239,8 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         """Subscribe to the partitions' metadata and fence older leaders."""
         self._log.assigned.update(leaders, followers)
         if leaders:
-            # The service needs the epochs too: a topic that is created again under its id continues
-            # above them.
+            # The metadata service must know the leader epochs too. If a topic is created again with
+            # the same id, its new leader epochs have to start above the old ones.
             await self._service.on_partition_leadership_changes(leaders, ())
             await gather_all(self._fence(tip, epoch) for tip, epoch in leaders.items())
 
@@ -284,8 +285,9 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def _read[T](self, tip: TopicIdPartition, query: Callable[[PartitionView], T]) -> T:
         """Runs a query on a partition's cached metadata.
 
-        If the cache shows the partition as being deleted, it first updates that state from the
-        metadata service, which may have cancelled the deletion.
+        If the cache shows the partition as being deleted, the metadata service may have cancelled
+        that deletion since. The first read is then abandoned, the deletion state is refreshed from
+        the service, and a second read runs the query.
         """
 
         def unless_being_deleted(view: PartitionView) -> T:
@@ -303,11 +305,15 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         await self._read(tip, lambda _: None)
 
     async def _copy_deletion_state(self, tip: TopicIdPartition) -> None:
-        """Writes the metadata service's deletion state of a partition to the topic, if the topic's differs."""
+        """Copies a partition's deletion state from the metadata service into the metadata topic.
+
+        Nothing is written if the topic has that state already. None means "not being deleted".
+        """
         request = GetPartitionDeletionRequest(topic_id_partition=convert.tip_to_pb(tip))
         actual = await self._control.get_partition_deletion.send(request)
-        state = convert.partition_delete_state_from_pb(actual.state) if actual.state else None
-        if state is not await self._log.read(tip, lambda view: view.delete_state):
+        in_service = convert.partition_delete_state_from_pb(actual.state) if actual.state else None
+        in_topic = await self._log.read(tip, lambda view: view.delete_state)
+        if in_service is not in_topic:
             command = pb.MetadataCommand(
                 kind=pb.COMMAND_KIND_DELETION,
                 topic_id_partition=request.topic_id_partition,
@@ -331,9 +337,12 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         *,
         replaces: int | None = None,
     ) -> None:
-        """Writes a command that records `leader_epoch` and, unless `earliest` is None, a new log start offset.
+        """Writes a command that records a partition's leader epoch and log start offset.
 
-        The log start moves down only if its current value equals `replaces`.
+        Args:
+            earliest: The new log start offset, or None to record only the leader epoch.
+            replaces: The log start can normally only rise. The command may lower it if the recorded
+                log start still equals `replaces`.
         """
         command = pb.MetadataCommand(
             kind=pb.COMMAND_KIND_OFFSETS,

@@ -70,6 +70,7 @@ class PartitionView:
     """Queries the cache for one user partition. It is valid only within one call in the cache's thread."""
 
     def __init__(self, database: sqlite3.Connection, source: int, tip: TopicIdPartition) -> None:
+        """Loads the row of the user partition `tip`, whose commands are in the given source."""
         self._sql = database.execute
         self._source = source
         self._tip = tip
@@ -77,6 +78,7 @@ class PartitionView:
             "SELECT id, version, leader_epoch, earliest, delete_state, delete_version FROM "
             "user_partition WHERE name = ?"
         )
+        # A partition without a row has version 0, deletion version 0, and None for the rest.
         row = self._sql(query, (str(tip),)).fetchone() or (None, 0, None, None, None, 0)
         row_id, version, leader_epoch, earliest, state, delete_version = row
         self._id: int | None = row_id
@@ -119,8 +121,8 @@ class PartitionView:
     ) -> RemoteLogSegmentMetadata | None:
         """Returns the first finished segment whose newest record is at or after `timestamp_ms`.
 
-        Only segments count that end at or after `min_end_offset` and have records of `lineage`,
-        which has the start offset of each of the leader's epochs.
+        A segment is skipped if it ends before `min_end_offset`, or if none of its records belong to
+        the leader's lineage. `lineage` maps each of the leader's epochs to its start offset.
         """
         entries = lineage_entries(lineage)
         for (change,) in self._sql(
@@ -159,8 +161,8 @@ class PartitionView:
     def recorded_log_start(self) -> RecordedLogStart | None:
         """Returns the log start offset with the leader epoch of its writer, or None if none is recorded.
 
-        The epoch is in the `history` column of the latest "start" event, which is empty if the
-        epoch is unknown.
+        Each move of the log start is an event with the subject "start". The `history` column of
+        such an event holds the writer's epoch as an integer, or no bytes if the epoch is unknown.
         """
         if self.earliest_log_offset is None:
             return None
@@ -206,8 +208,9 @@ class PartitionView:
     def changes(self, after_version: int) -> tuple[list[PartitionChange], int]:
         """Returns a page of the changes after a version, and the version to continue from.
 
-        For version 0 it instead returns the latest change of each subject that still exists.
-        Together these make up the present state.
+        For `after_version` 0, it returns a snapshot of the present state instead. The snapshot has
+        the latest change of each segment, of the log start and of the deletion state, without
+        those that have been removed.
         """
         query = "SELECT change FROM event WHERE part = ? AND version > ?"
         if after_version:
@@ -215,12 +218,15 @@ class PartitionView:
                 f"{query} ORDER BY version LIMIT {PAGE_SIZE}", (self._id, after_version)
             )
             changes = [_change(blob) for (blob,) in rows]
-            return changes, changes[-1].version if changes else after_version
+            last_version = changes[-1].version if changes else after_version
+            return changes, last_version
+        # SQLite takes `change` from the row that has the highest version in its group.
         rows = self._sql(
             "SELECT change, max(version) FROM event WHERE part = ? GROUP BY subject ORDER BY 2",
             (self._id,),
         )
-        return list(filter(self._is_present, (_change(blob) for blob, _ in rows))), self.version
+        latest_changes = (_change(blob) for blob, _ in rows)
+        return list(filter(self._is_present, latest_changes)), self.version
 
     def _is_present(self, change: PartitionChange) -> bool:
         """Returns whether a subject's latest change describes something that still exists."""
@@ -260,32 +266,36 @@ class PartitionView:
         ).fetchone() or (0, -1, b"")
 
     def _chain(self, epoch: int, offset: int) -> Iterator[tuple[int, int, bytes, bool]]:
-        """Yields the visible spans of an epoch from the one that holds `offset`, until there is a gap.
+        """Yields an epoch's visible spans in order, beginning with the span that holds `offset`.
 
-        Each is given as its start, end, subject, and whether the segment may have a transaction
-        index.
+        It stops at the first offset that no span holds. Each span is yielded as its start, its end,
+        its segment's subject, and whether the segment may have a transaction index.
         """
-        reached = offset - 1
+        first_start, _, _ = self._span_at(epoch, offset)
+        next_offset = offset
         for start, end, subject, has_txn in self._sql(
             "SELECT start_offset, end_offset, subject, has_txn FROM span WHERE part = ? AND epoch "
             "= ? AND start_offset >= ? AND visible ORDER BY start_offset",
-            (self._id, epoch, self._span_at(epoch, offset)[0]),
+            (self._id, epoch, first_start),
         ):
-            if not start <= reached + 1 <= end:
+            if not start <= next_offset <= end:
                 return
             yield start, end, subject, has_txn
-            reached = end
+            next_offset = end + 1
 
     def _has_transactions(self, epoch: int, offset: int) -> bool:
-        """Returns whether a visible span from `offset` on, in this epoch or a later one, may have a
-        transaction index.
+        """Returns whether any segment from `offset` on may have a transaction index.
+
+        The search covers the visible spans of `epoch`, beginning with the span at `offset`, and the
+        visible spans of all later epochs.
         """
+        first_start, _, _ = self._span_at(epoch, offset)
         rows = self._sql(
             (
                 "SELECT 1 FROM span INDEXED BY span_with_txn WHERE has_txn AND visible AND part = "
                 "? AND (epoch, start_offset) >= (?, ?) LIMIT 1"
             ),
-            (self._id, epoch, self._span_at(epoch, offset)[0]),
+            (self._id, epoch, first_start),
         )
         return rows.fetchone() is not None
 

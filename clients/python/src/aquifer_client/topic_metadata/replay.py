@@ -44,6 +44,8 @@ def apply_command(
     `sources` partitions.
     """
     value = decode(record.value) if record.value else None
+    # A command about a segment names its partition in the segment id. Any other command names
+    # its partition directly.
     with_partition = value.segment_id if isinstance(value, Segment | Update) else command
     tip = convert.tip_from_pb(with_partition.topic_id_partition)
     if metadata_partition(tip.topic, tip.partition, sources) != source:
@@ -54,7 +56,7 @@ def apply_command(
     if isinstance(value, Segment):
         writer.add(convert.segment_metadata_from_pb(value))
     elif isinstance(value, Update):
-        value.reason = command.reason
+        value.reason = command.reason  # Kafka's record format has no field for the reason.
         writer.update(convert.segment_update_from_pb(value))
     elif command.kind == pb.COMMAND_KIND_DELETION:
         writer.set_deletion()
@@ -74,6 +76,7 @@ class _Writer(PartitionView):
         command: pb.MetadataCommand,
         timestamp_ms: int,
     ) -> None:
+        """Rejects a command with a stale leader epoch. Creates the partition's row if needed."""
         super().__init__(database, source, tip)
         self._command = command
         self._timestamp_ms = timestamp_ms
@@ -85,6 +88,7 @@ class _Writer(PartitionView):
 
     def add(self, segment: RemoteLogSegmentMetadata) -> None:
         """Stores a new segment. A segment that is known already is only checked to be the same."""
+        # A segment that is restored from an export may be in any state, unlike a new one.
         if self._command.kind != pb.COMMAND_KIND_RESTORE:
             lifecycle.check_new_segment(segment)
         lifecycle.check_partition_accepts_segments(self._tip, self.delete_state)
@@ -98,36 +102,40 @@ class _Writer(PartitionView):
         lifecycle.check_update_target(update)
         known = self._latest(self._subject(update.segment_id))
         if known is None or known.segment_id != update.segment_id:
-            lifecycle.check_update_of_unknown(update, None)
+            lifecycle.check_update_of_unknown(update, last_state=None)  # Raises "not found".
             return
         lifecycle.check_update(update, known.state)
         if self.delete_state is None:
+            # The partition is not being deleted. So an update that deletes the segment as part of a
+            # partition deletion is left over from an earlier deletion, and is refused.
             lifecycle.refuse_late_deletion(update, known.state)
-        if known.state is not _DELETED and (updated := known.with_update(update)) != known:
+        if known.state is _DELETED:
+            return
+        updated = known.with_update(update)
+        if updated != known:
             self._store(known.state, updated, update.reason)
 
     def raise_offsets(self) -> None:
-        """Applies the command's highest copied offsets and its log start offset, unless the partition is deleted.
+        """Applies the command's highest copied offsets and its log start offset.
 
-        A move of the log start is recorded as an event, whose history is the writer's leader epoch.
+        A deleted partition ignores the command. The log start can normally only rise. The command
+        may lower it if the present log start equals the command's field `replaces`.
         """
         if self.is_deleted:
             return
         for epoch, offset in self._command.highest_offsets.items():
             self._raise_highest(epoch, offset)
-        offset, current = self._command.earliest_log_offset, self.earliest_log_offset
+        if not self._command.HasField("earliest_log_offset"):
+            return
+        new_start = self._command.earliest_log_offset
         replaces = self._command.replaces if self._command.HasField("replaces") else None
-        if self._command.HasField("earliest_log_offset") and moves_log_start(
-            current, offset, replaces
-        ):
-            self.earliest_log_offset = offset
-            change = PartitionChange(version=self.version + 1, earliest_log_offset=offset)
+        if moves_log_start(self.earliest_log_offset, new_start, replaces):
+            self.earliest_log_offset = new_start
+            change = PartitionChange(version=self.version + 1, earliest_log_offset=new_start)
+            # The event's `history` column stores the writer's epoch, for `recorded_log_start`.
             writer_epoch = self._writer_epoch
-            self._log(
-                b"start",
-                change,
-                b"" if writer_epoch is None else writer_epoch.to_bytes(4, signed=True),
-            )
+            encoded_epoch = b"" if writer_epoch is None else writer_epoch.to_bytes(4, signed=True)
+            self._log(b"start", change, history=encoded_epoch)
 
     def set_deletion(self) -> None:
         """Sets the partition's deletion state from the command, unless the command's version is not newer.
@@ -140,18 +148,18 @@ class _Writer(PartitionView):
             return
         if command.HasField("delete_state"):
             state = convert.partition_delete_state_from_pb(command.delete_state)
-        before, self.delete_state, self._delete_version = (
-            self.delete_state,
-            state,
-            command.delete_version,
-        )
+        before = self.delete_state
+        self.delete_state = state
+        self._delete_version = command.delete_version
         if state is before:
             return
+        # Storing a segment as deleted removes its row, so the first page is always a new one.
         while self.is_deleted and (page := self.page()):
             for segment in page:
                 self._store(segment.state, replace(segment, state=_DELETED), "partition deleted")
-        # A started deletion that has left no segment counts as finished. Its FINISHED record is
-        # missing if the writer crashed and tiering was then enabled again.
+        # A deletion may end without a FINISHED command: the writer crashes after deleting the last
+        # segment, and tiering is then enabled again. So a deletion that was STARTED and has left no
+        # segment also counts as finished.
         was_started = before is RemotePartitionDeleteState.DELETE_PARTITION_STARTED
         if self.is_deleted or (was_started and not self.page()):
             self._sql("DELETE FROM highest WHERE part = ?", (self._id,))
@@ -178,8 +186,8 @@ class _Writer(PartitionView):
     ) -> None:
         """Records a segment's change from the state `before`, which is None for a new segment.
 
-        It adds the event, updates the segment's row, and updates the spans if the segment has
-        become finished or has ceased to be.
+        It adds the event and updates the segment's row. Only finished segments have spans, so the
+        spans are updated if the segment enters or leaves the state COPY_SEGMENT_FINISHED.
         """
         subject = self._subject(segment.segment_id)
         history = SegmentEvent(
@@ -195,18 +203,24 @@ class _Writer(PartitionView):
         )
         change = PartitionChange(version=history.sequence, segment=segment)
         event = self._log(subject, change, convert.segment_event_to_pb(history).SerializeToString())
-        key, is_finished = (self._id, segment.start_offset, subject), segment.state is _FINISHED
+        key = (self._id, segment.start_offset, subject)
+        was_finished = before is _FINISHED
+        is_finished = segment.state is _FINISHED
         if segment.state is _DELETED:
             self._sql("DELETE FROM segment WHERE (part, start_offset, subject) = (?, ?, ?)", key)
         else:
             newest_ms, age_ms = segment.max_timestamp_ms, segment.age_mark_ms
             row = (*key, event, segment.end_offset, is_finished, newest_ms, age_ms)
             self._sql("REPLACE INTO segment VALUES (?, ?, ?, ?, ?, ?, ?, ?)", row)
-        if is_finished != (before is _FINISHED):
+        if is_finished != was_finished:
             self._index(segment, subject)
 
     def _index(self, segment: RemoteLogSegmentMetadata, subject: bytes) -> None:
-        """Adds the spans of a finished segment, or removes those of any other, and updates which spans are visible."""
+        """Adds a segment's spans if the segment is finished, and otherwise removes them.
+
+        Either change may cover or uncover other spans, so it recomputes `visible` for all spans
+        that start within the segment's offsets.
+        """
         where = "WHERE (part, epoch, start_offset, subject) = (?, ?, ?, ?)"
         for epoch, (start, end) in segment.epoch_ranges().items():
             key = (self._id, epoch, start, subject)
@@ -216,14 +230,16 @@ class _Writer(PartitionView):
                 self._raise_highest(epoch, end)
             else:
                 self._sql(f"DELETE FROM span {where}", key)
-            # In this order, a span is visible exactly if it ends after all spans before it.
-            covered_to = self._span_at(epoch, start - 1)[1]
+            # The query sorts the spans by start, then longest first, then newest first. A span is
+            # visible if it ends after `covered_to`, the highest end of the spans that precede it.
+            _, covered_to, _ = self._span_at(epoch, start - 1)
             for other_start, other_subject, other_end, visible in self._sql(
                 "SELECT start_offset, subject, end_offset, visible FROM span WHERE part = ? AND epoch = ?"
                 " AND start_offset BETWEEN ? AND ? ORDER BY start_offset, end_offset DESC, version DESC",
                 (self._id, epoch, start, end),
             ).fetchall():
-                if visible != (other_end > covered_to):
+                should_be_visible = other_end > covered_to
+                if visible != should_be_visible:
                     self._sql(
                         f"UPDATE span SET visible = NOT visible {where}",
                         (self._id, epoch, other_start, other_subject),

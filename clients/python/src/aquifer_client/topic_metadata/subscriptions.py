@@ -12,12 +12,14 @@ def subscription_loop(
     assigned: Callable[[], Iterable[TopicIdPartition]],
     version: Callable[[], object] = object,
 ) -> SupervisedLoop:
-    """Returns a loop that tells `metadata` about the partitions that `assigned` gains and loses.
+    """Returns a loop that keeps `metadata` subscribed to the partitions that `assigned` returns.
 
-    New partitions are reported as followed, because fencing is left to the leaders' tasks.
+    The loop reports this process as a follower of each new partition. Reporting it as the leader
+    would also fence older leaders, which is left to the leader's own tasks.
 
-    The partitions are compared only when the result of `version` changes. The default returns a new
-    object each time, so they are always compared.
+    Args:
+        version: returns a value that changes whenever the assignment changes. While the value stays
+            the same, the loop skips its work. The default, `object`, returns a new value each time.
     """
     reported: set[TopicIdPartition] = set()
     reported_version = object()

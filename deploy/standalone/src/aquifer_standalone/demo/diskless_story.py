@@ -58,6 +58,7 @@ async def run_diskless_demo(
         settings = StackSettings(
             data_dir=folder,
             brokers=_ZONES,
+            # Short WAL epochs and manager intervals get WAL files deleted while the demo waits.
             metadata={"AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "6000"},
             # The embedded store is slow with uncompressed text; on a busy machine, parallel copies of it time out.
             storage={"AQUIFER_STORAGE_COPYING__CODEC": "zstd"},
@@ -85,11 +86,18 @@ async def run_diskless_demo(
 async def _story(stack: ZonedStack, lines: list[Line], min_bytes: int) -> bool:
     """Runs the demo's steps, and returns whether every read matched what was produced.
 
-    It measures each kind of topic, kills one broker and later all, has the diskless topics tiered,
-    and prints the costs.
+    The steps are:
+
+    1. Produce to each kind of topic and read it back, measuring latency and traffic.
+    2. Kill one broker, and read again.
+    3. Tier the leader-based topic until its WAL files are gone, and read again.
+    4. Replace all brokers with empty ones. Read the coordinated topic before and after tiering it.
+    5. Print the costs.
     """
     await asyncio.to_thread(_create_topics, stack.bootstrap)
-    base_ms, ok, measured = time.time_ns() // 1_000_000, True, {}
+    base_ms = time.time_ns() // 1_000_000
+    ok = True
+    measured: dict[str, Measurement] = {}
     for topic in _TOPICS:
         with console.status(f"producing to {topic}"):
             latencies_s = await asyncio.to_thread(
@@ -109,12 +117,14 @@ async def _story(stack: ZonedStack, lines: list[Line], min_bytes: int) -> bool:
         ok &= await _reads_back(stack.bootstrap, topic, produced, "after producing")
         traffic = stack.traffic() - before
         if topic != _COORDINATED:
-            # What the idle coordinator does meanwhile is no cost of this topic.
+            # This topic does not use the coordinator, so it is not charged for the idle
+            # coordinator's traffic or for the uploads of the journal's mirror.
             del traffic["coordinator"], traffic["mirror"]
         measured[topic] = Measurement(produced=produced, traffic=traffic, latencies_s=latencies_s)
     ok &= await _survives_one_broker(stack, measured)
     ok &= await _drains(stack, stack.bootstrap, _LEADER_BASED, measured[_LEADER_BASED].produced)
-    # The other topics are offline from here on. Their disks stay, for a folder that is kept.
+    # The new brokers are stateless, so only the coordinated topic is online from here on. The old
+    # brokers' data stays on disk, in case the user keeps the data folder.
     newcomers = await replace_all_brokers(stack, _COORDINATED)
     produced = measured[_COORDINATED].produced
     ok &= await _reads_back(newcomers, _COORDINATED, produced, "from the new brokers")
@@ -130,7 +140,8 @@ async def _survives_one_broker(stack: ZonedStack, measured: Mapping[str, Measure
     The killed broker is restarted afterwards.
     """
     async with ManagerTierWatch.open(stack, _LEADER_BASED, _PARTITIONS) as tiers:
-        survivors, ok = await kill_leader(stack, _LEADER_BASED, tiers), True
+        survivors = await kill_leader(stack, _LEADER_BASED, tiers)
+    ok = True
     for topic in ("tiered", _LEADER_BASED):
         ok &= await _reads_back(survivors, topic, measured[topic].produced, "with one broker down")
     for process in stack.supervisor.status():
@@ -162,12 +173,14 @@ async def _reads_back(bootstrap: str, topic: str, produced: Outcome, when: str) 
 
 
 async def _drains(stack: ZonedStack, bootstrap: str, topic: str, produced: Outcome) -> bool:
-    """Has a diskless topic tiered, waits until its WAL files are gone, and returns whether it still reads back.
+    """Tiers a diskless topic, and returns whether it can be read back without its WAL files.
 
-    The topic's configs are changed so that its segments roll now instead of after ten minutes.
+    It changes the configs of the topic and of its probe topic, so that their segments roll at once
+    instead of after ten minutes. It then waits until all their WAL files are deleted.
     """
     wal_keys = partial(stack.wal_keys, coordinated=topic == _COORDINATED)
-    file_count, started_s = len(await asyncio.to_thread(wal_keys)), time.monotonic()
+    file_count = len(await asyncio.to_thread(wal_keys))
+    started_s = time.monotonic()
     config = {"segment.ms": "1000", "local.retention.bytes": "1"}
     for name in (topic, _PROBE.format(topic)):
         await asyncio.to_thread(set_topic_config, bootstrap, name, config)

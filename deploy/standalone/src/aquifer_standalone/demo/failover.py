@@ -66,7 +66,8 @@ async def kill_leader(stack: Stack, topic: str, tiers: TierWatch) -> str:
         console.print(
             f"  partition {number}: leader {after[number].leader}, ISR {after[number].isrs}"
         )
-    # The view of `tiers` may lag behind the brokers', so wait until it has the new leaders too.
+    # `tiers` reports the partitions' state to the demo's later steps. It may learn of the failover
+    # later than the brokers, so wait until it shows the new leaders too.
     async for _ in tiers.until(
         lambda states: all(state.leader in survivors for state in states), timeout_s=_DEADLINE_S
     ):
@@ -75,7 +76,9 @@ async def kill_leader(stack: Stack, topic: str, tiers: TierWatch) -> str:
 
 
 async def replace_all_brokers(stack: Stack, topic: str) -> str:
-    """Kill every broker at once, start as many stateless ones, and return their addresses once they lead the topic.
+    """Kills all brokers at once, and starts the same number of new stateless brokers.
+
+    Returns the new brokers' addresses, once they lead all partitions of `topic`.
 
     Raises:
         TimeoutError: they did not take over.
@@ -89,7 +92,7 @@ async def replace_all_brokers(stack: Stack, topic: str) -> str:
             bootstrap,
             topic,
             "led by a new broker",
-            lambda partition: partition.leader not in (-1, *old),
+            lambda partition: partition.leader not in (-1, *old),  # -1 means no leader.
         )
     console.print(
         f"[bold]kill -9 all {len(old)} brokers[/]: {len(new)} new, empty, stateless brokers serve"

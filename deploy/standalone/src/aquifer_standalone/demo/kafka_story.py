@@ -77,6 +77,7 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
             started = time.monotonic()
             settings = StackSettings(
                 data_dir=folder,
+                # Aquifer's own broker stays stopped until `_move` moves the topic to it.
                 brokers=1,
                 stopped_brokers=(1,),
                 broker=STATELESS,
@@ -122,6 +123,8 @@ async def _story(
     same &= await _consume_with_java(stack, cluster, produced, ends)
     if not (same and await _show_segments(stack)):
         return None
+    # A read replica serves only the tiered records, which are those below each local log start.
+    # Their expected digests are computed again from the input.
     tiered_digests = digests_below(repeated(lines, min_bytes), base_ms, local_starts)
     same = await _read_from_replica(
         stack, Outcome(digests=tiered_digests, seconds=produced.seconds)
@@ -142,7 +145,10 @@ async def _read_from_replica(stack: Stack, history: Outcome) -> bool:
 
 
 async def _move(stack: Stack, cluster: KafkaCluster, produced: Outcome) -> bool:
-    """Moves the topic to a stateless broker with a link, and returns whether it reads back there without Kafka."""
+    """Moves the topic from Apache Kafka to a stateless broker, using `aquifer link` commands.
+
+    It then stops Kafka, and returns whether the stateless broker serves all produced records.
+    """
     console.rule("[bold]Move to Aquifer's brokers, with the same offsets")
     kafka = stack.supervisor.child(name_of(1))
     with console.status("start Apache Kafka again, and a stateless broker"):

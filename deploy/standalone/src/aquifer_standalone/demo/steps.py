@@ -174,7 +174,10 @@ async def show_copying(tiers: TierWatch, produced: Outcome) -> None:
 
 
 async def show_local_retention(bootstrap: str, topic: str, tiers: TierWatch) -> dict[int, int]:
-    """Has the brokers delete their copies of remote segments; returns each partition's first local offset."""
+    """Lowers the topic's local retention, and waits until the brokers delete their tiered segments.
+
+    It prints the size of each tier, and returns each partition's first local offset.
+    """
     await asyncio.to_thread(set_topic_config, bootstrap, topic, _LOCAL_RETENTION)
     with console.status("local retention deletes the copied segments"):
         async for _ in tiers.until(

@@ -99,13 +99,15 @@ async def _story(
     return 0 if ok else 1
 
 
-def _lookup(bootstrap: str, base_ms: int, cold_start: dict[int, int]) -> bool:
-    """Looks up a timestamp among the records that are only remote, and returns whether the offset is right.
+def _lookup(bootstrap: str, base_ms: int, local_starts: dict[int, int]) -> bool:
+    """Looks up a remote record by its timestamp, and returns whether the broker's answer is right.
 
-    `cold_start` has each partition's first local offset. The lookup aims at the middle of the
-    longest remote part. Neighbouring records share a timestamp, so it must find the first of them.
+    `local_starts` has each partition's first local offset. The records below it are only remote.
+    The lookup uses the partition with the most such records, and the timestamp of the middle one.
+    Neighbouring records share a timestamp, so the right answer is the first offset that has it.
     """
-    partition, local_start = max(cold_start.items(), key=lambda item: item[1])
+    partition = max(local_starts, key=lambda number: local_starts[number])
+    local_start = local_starts[partition]
     middle = local_start // 2
     at_ms = timestamp_ms(base_ms, middle)
     expected = next(n for n in range(middle + 1) if timestamp_ms(base_ms, n) == at_ms)

@@ -91,6 +91,7 @@ def produce(
     for number, line in enumerate(lines):
         partition = number % partitions
         digest = digests[partition]
+        # The topic is new, so the count of the partition's earlier records is this record's offset.
         at_ms = timestamp_ms(base_ms, digest.records)
         _produce_one(producer, topic, partition, line, at_ms)
         digest.add(digest.records, at_ms, line.key, line.value)
@@ -112,9 +113,10 @@ def produce(
 def digests_below(
     lines: Iterator[Line], base_ms: int, ends: Mapping[int, int]
 ) -> dict[int, PartitionDigest]:
-    """Returns the digests of the records that `produce` wrote to each partition below its offset in `ends`.
+    """Returns a digest of the first records that `produce` wrote to each partition.
 
-    They are computed again from `lines`, which `produce` deals out to the partitions in turn.
+    `ends` maps each partition to the offset at which its digest stops (exclusive). The records are
+    derived again from `lines`, which `produce` distributes over the partitions round-robin.
     """
     digests = {partition: PartitionDigest() for partition in ends}
     for number, line in enumerate(lines):
@@ -144,6 +146,7 @@ def probe_latencies_s(
         latencies.clear()
         for number in range(count):
             producer.produce(topic, b"probe", partition=number % partitions)
+            # Wait before the next record. Polling meanwhile runs the `delivered` callbacks.
             due_s = time.monotonic() + _PROBE_INTERVAL_S
             while (left_s := due_s - time.monotonic()) > 0:
                 producer.poll(left_s)
@@ -240,7 +243,10 @@ class _Reader:
                 raise TimeoutError(
                     f"{self._wanted_records - seen} of {self._wanted_records} records were not received"
                 )
-            seen += sum(self._take(message) for message in messages)
+            for message in messages:
+                is_record = self._take(message)
+                if is_record:
+                    seen += 1
             self._progress(self._read_bytes)
 
     def _take(self, message: Message) -> bool:

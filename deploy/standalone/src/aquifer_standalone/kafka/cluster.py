@@ -67,12 +67,13 @@ class KafkaCluster:
     def __init__(self, settings: KafkaSettings, root: Path) -> None:
         self.settings = settings
         self._root = root.resolve()
-        self._ports = hold_ports(settings.brokers)
-        self._controller = hold_ports(1)[0]
+        self._ports = hold_ports(settings.brokers)  # The client port of each broker.
+        self._controller = hold_ports(1)[0]  # The port of the KRaft controller.
         self._jar = self._root / "aquifer-kafka-plugin.jar"
         if settings.plugin is not None:
             # Copy the jar, so that a rebuild does not affect running brokers.
             shutil.copyfile(settings.plugin, self._jar)
+        # The id is generated once and saved, so that a restart on this folder uses the same id.
         self._cluster_id = kept_text(
             self._root / "kafka-cluster.id", lambda: str(KafkaUuid.random())
         )
@@ -164,9 +165,10 @@ class KafkaCluster:
         )
 
     async def _format(self, broker_id: int, properties: Path) -> None:
-        """Format empty log directories, once."""
+        """Formats a broker's log dirs with Kafka's storage tool, unless all are formatted."""
         if all(exists(folder / "meta.properties") for folder in self.log_dirs(broker_id)):
             return
+        # Broker 1 is the only KRaft controller, so it forms the quorum alone.
         kind = "--standalone" if broker_id == 1 else "--no-initial-controllers"
         argv = self.settings.installation.argv(
             "kafka.tools.StorageTool",

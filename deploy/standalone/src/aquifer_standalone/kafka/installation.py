@@ -69,7 +69,8 @@ class KafkaInstallation:
             else f"-Dlog4j2.configurationFile={FILES / 'log4j2.properties'}"
         )
         if exists(self.class_archive):
-            # A JVM that cannot use the archive ignores it, and would say so on standard output.
+            # An archive of preloaded classes speeds up the start. A JVM that cannot use the archive
+            # ignores it and warns on standard output, which `-Xlog:cds*=off` prevents.
             jvm = (f"-XX:SharedArchiveFile={self.class_archive}", "-Xlog:cds*=off", *jvm)
         options = (*jvm, logging, f"-Dkafka.log.level={log_level}", "-cp", f"{self.jars}/*")
         return (self.java, *options, main_class, *arguments)
@@ -126,6 +127,7 @@ async def _fetch(version: str, jars: Path) -> None:
             "-DincludeScope=runtime",
             f"-DoutputDirectory={fresh}",
             f"-Dkafka.version={version}",
+            # Kafka 4 logs with Log4j 2, whose jars this Maven profile adds.
             *(() if version.startswith("3.") else ("-Plog4j2",)),
         )
         if not any(fresh.glob("kafka_*.jar")):

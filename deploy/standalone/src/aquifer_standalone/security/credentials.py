@@ -44,10 +44,13 @@ class Credentials:
     def __init__(self, data_dir: Path) -> None:
         self.folder = data_dir.resolve() / _FOLDER
         self.folder.mkdir(mode=0o700, exist_ok=True)
+        # `kept_text` and `_file` call their second argument only if the file does not exist yet.
+        # `_ca` is the PEM text of the certificate authority, including its private key.
         self._ca = kept_text(self.folder / "ca.key", certificates.create_ca)
         self.ca_file = self._file("ca.pem", lambda: certificates.without_key(self._ca))
         self.identities_file = self._file("identities", self._identities)
         self.users_file = self._file("users.properties", lambda: f"{ADMIN}={new_secret()}")
+        # These four files are written later, by `write_client_files`.
         self.java_client_file = self.folder / "client.properties"
         self.librdkafka_file = self.folder / "librdkafka.properties"
         self.command_file = self.folder / "command.properties"
@@ -74,15 +77,16 @@ class Credentials:
     def _admit(self, role: Role) -> None:
         """Adds a role to the identities file if it is missing, and creates the role's certificate.
 
-        Nothing is added once the certificate exists, so lines that the user removes later stay
-        removed.
+        An existing certificate shows that this was done before. The role is then not added again,
+        because the user may have removed its lines on purpose.
         """
         if exists(self.folder / f"{role}.pem"):
             return
         if Identities.read(self.identities_file).by_certificate([role]) is None:
-            lines = [kept_text(self.identities_file, str), *self._lines_of(role)]
+            present_text = kept_text(self.identities_file, str)
+            lines = [present_text, *self._lines_of(role)]
             replace_private(self.identities_file, "\n".join(lines) + "\n")
-        self.pem_file(role.value)
+        self.pem_file(role.value)  # Creates the certificate.
 
     def pem_file(self, name: str) -> Path:
         """The key and certificate with this common name."""
@@ -140,10 +144,10 @@ class Credentials:
         write_private(self.plugin_file, format_properties(self.plugin_properties()).decode())
         # The `aquifer` command needs no addresses: it asks the metadata service for the brokers.
         write_private(self.command_file, format_properties(self.librdkafka()).decode())
-        # PLAIN, because a distribution's kcat may have a librdkafka before 2.6.1, whose SCRAM nonce
-        # is invalid.
+        # The file for kcat logs in with PLAIN instead of SCRAM. A Linux distribution's kcat may use
+        # a librdkafka older than 2.6.1, which sends an invalid SCRAM nonce.
         plain = servers | self.librdkafka() | {"sasl.mechanism": "PLAIN"}
-        # librdkafka's tools do not read Java's escapes.
+        # `format_properties` is avoided, because librdkafka's tools do not read Java's escapes.
         lines = (f"{key}={value}\n" for key, value in plain.items())
         write_private(self.librdkafka_file, "".join(lines))
 
@@ -157,7 +161,11 @@ class Credentials:
     def broker_properties(
         self, client_address: str, internal_address: str, *, name: str = "broker"
     ) -> dict[str, str]:
-        """Properties of a broker with the certificate `name`: SASL for clients, mutual TLS for other brokers."""
+        """Returns a broker's listener and security properties.
+
+        Clients log in with SASL at `client_address`. Other brokers connect with mutual TLS at
+        `internal_address`. `name` is the common name of the broker's certificate.
+        """
         listeners = settings.broker_listeners(client_address, internal_address)
         security = settings.broker_properties(
             self._tls(name),

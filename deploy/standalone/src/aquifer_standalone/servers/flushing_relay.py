@@ -43,6 +43,7 @@ class Folder:
     def __init__(self, root: Path) -> None:
         self._root = str(root)
         self._lock = threading.Lock()
+        # What the last flush saw: file path -> state, and directory path -> entry name -> inode.
         self._files: dict[str, _FileState] = {}
         self._listings: dict[str, dict[str, int]] = {}
 
@@ -89,8 +90,9 @@ def _flush(path: str) -> None:
 class _Connection:
     """The relay of one client's connection.
 
-    The client sends its next request only after the previous response. So the first bytes in each
-    direction after a turn are the start of a request or of a response.
+    The client sends its next request only after the previous response, so no HTTP parser is needed.
+    The client's first bytes after a response begin a new request, and the server's first bytes
+    after a request begin its response.
     """
 
     def __init__(self, folder: Folder) -> None:
@@ -111,6 +113,7 @@ class _Connection:
             )
             requests.start()
             _copy(server, client, self._see_response)
+            # The responses have ended. Wake the thread that is waiting for the client's requests.
             with suppress(OSError):
                 client.shutdown(socket.SHUT_RD)
             requests.join()
@@ -120,10 +123,12 @@ class _Connection:
             self._is_between_requests, self._is_write = False, not start.startswith(_READS)
 
     def _see_response(self, start: bytes) -> None:
-        """Flushes the folder before the first bytes of the final response to a write are passed on.
+        """Flushes the folder if `start` begins the server's response to a write request.
 
-        The process exits if the flush fails.
+        The caller passes the bytes on to the client only after this returns. The process exits if
+        the flush fails.
         """
+        # Ignore the later parts of a response, and the interim response "100 Continue".
         if self._is_between_requests or start.startswith(_CONTINUE):
             return
         self._is_between_requests = True
@@ -131,7 +136,8 @@ class _Connection:
             try:
                 self._folder.flush()
             except OSError:
-                # The kernel may have dropped the pages, so a second flush would prove nothing.
+                # After a failed flush, the kernel may have dropped the unwritten data. A retry
+                # could then succeed although the data is lost, so the process exits instead.
                 traceback.print_exc()
                 os._exit(1)
 

@@ -50,15 +50,10 @@ def preferred_programs(root: Path) -> Path:
     if programs := programs_of_data(root):
         return programs
     for programs in _on_path():
-        server_version, initdb_version = (
-            _major_version(programs / "postgres"),
-            _major_version(programs / "initdb"),
-        )
-        if (
-            server_version is not None
-            and server_version == initdb_version
-            and server_version >= OLDEST_SUPPORTED
-        ):
+        server_version = _major_version(programs / "postgres")
+        initdb_version = _major_version(programs / "initdb")
+        is_supported = server_version is not None and server_version >= OLDEST_SUPPORTED
+        if is_supported and server_version == initdb_version:
             return programs
         logger.info(
             "postgres_on_path_not_used",
@@ -89,6 +84,7 @@ def programs_of_data(root: Path) -> Path | None:
             " that created the folder into it"
         )
     wheel = wheel_programs()
+    # The record file names the installation that created the data. The wheel leaves no such file.
     creator = Path(record.read_text("utf-8", "replace").strip()) if exists(record) else wheel
     for programs in chain([creator], _on_path(), [wheel]):
         if _major_version(programs / "postgres") == int(needed):
@@ -113,8 +109,9 @@ def record_programs(root: Path, programs: Path) -> None:
 def _on_path() -> Iterator[Path]:
     """Yields the installations on PATH that have both `postgres` and `initdb`.
 
-    The search is for `postgres`, because client packages lack it. A symbolic link is followed
-    first, since it leads to the rest of the installation.
+    It searches for `postgres`, because a package with only the client tools lacks that program. If
+    `postgres` is a symbolic link, the rest of the installation is usually beside the link's target.
+    So the target's folder is tried first, and then the link's own folder.
     """
     for directory in os.get_exec_path():
         if server := shutil.which("postgres", path=directory):

@@ -113,6 +113,7 @@ class EmbeddedS3:
         options |= self._sockets()
         relay: tuple[str, ...] = ()
         if self._fsync:
+            # The relay's command ends with the server's command, which it runs as its child.
             ports = (options.pop(_RELAY), options["s3.port"])
             relay = (sys.executable, "-m", _RELAY_MODULE, str(self._data_dir), *ports)
         else:
@@ -154,7 +155,8 @@ class EmbeddedS3:
     async def _prepare(self) -> None:
         """Writes the S3 credentials and new certificates for the server's internal TLS, before each start."""
         self._data_dir.mkdir(parents=True, exist_ok=True)
-        # The server saves its options and would reuse those that are no longer passed.
+        # SeaweedFS saves its options in this file. With the file present, an option that is absent
+        # from this start's command line would keep its value from an earlier start.
         (self._data_dir / "mini.options").unlink(missing_ok=True)
         identity = {
             "name": "aquifer",

@@ -27,7 +27,8 @@ _ROW_BYTES: Final = 256
 def query_handler(store: TraceStore, token_files: Sequence[Path]) -> grpc.GenericRpcHandler:
     """Builds the query service, for a `grpc.aio` server.
 
-    If there are token files, each call must carry a proof (a digest) of one of them.
+    If there are token files, the caller must have one of their tokens. Each call then carries a
+    *proof*, which is a digest of the token.
     """
 
     def serve[Req, Res](
@@ -38,6 +39,7 @@ def query_handler(store: TraceStore, token_files: Sequence[Path]) -> grpc.Generi
         async def call(
             message: tuple[str, Req], context: grpc.aio.ServicerContext[Any, Any]
         ) -> Res:
+            """Answers a request. If tokens are required, it first checks the caller's proof."""
             proof, request = message
             valid_proofs = (protocol.proof_of(file).encode() for file in token_files)
             if token_files and not any(
@@ -63,27 +65,34 @@ def query_handler(store: TraceStore, token_files: Sequence[Path]) -> grpc.Generi
 
 def _recent(store: TraceStore, search: Search) -> list[values.TraceSummary]:
     """Returns summaries of the newest traces that match the search, newest first."""
-    matches = (
-        kept
-        for kept in store
-        if search.activity in (None, kept.activity)
-        and not (search.failed_only and kept.ok)
-        and (search.topic is None or any(e.records.topic == search.topic for e in kept.extents))
-    )
+    matches = (kept for kept in store if _matches(kept, search))
     limit = min(max(search.limit, 0), protocol.MAX_RESULTS)
     return [_summary(kept, search.topic) for kept in _newest_of_each_activity(matches, limit)]
 
 
-def _detail(store: TraceStore, trace_id: str) -> list[values.TraceDetail]:
-    """Returns a list of one item, the trace's spans in tree order; empty if the trace is unknown.
+def _matches(kept: KeptTrace, search: Search) -> bool:
+    """Returns whether a trace passes each filter that the search sets."""
+    if search.activity is not None and search.activity != kept.activity:
+        return False
+    if search.failed_only and kept.ok:
+        return False
+    if search.topic is None:
+        return True
+    return any(extent.records.topic == search.topic for extent in kept.extents)
 
+
+def _detail(store: TraceStore, trace_id: str) -> list[values.TraceDetail]:
+    """Returns a trace's summary and its spans, depth first.
+
+    The list has one item, or none if the trace is unknown.
     Spans past `_MAX_DETAIL_BYTES` are left out, and counted in `omitted_spans`.
     """
     if (kept := store.get(trace_id.lower())) is None:
         return []
     rows, size_bytes = [], 0
     for depth, span in kept.trace.walk():
-        # Estimates the row's size as JSON, whose escapes can be half as long again as `ascii`'s.
+        # Estimate the row's size as JSON. An escaped character takes up to 1.5 times as many bytes
+        # in JSON as in `ascii`: `\u0001` instead of `\x01`.
         size_bytes += _ROW_BYTES + len(ascii((span.name, span.error, span.attributes))) * 3 // 2
         if size_bytes > _MAX_DETAIL_BYTES:
             break
@@ -131,11 +140,13 @@ def _related(store: TraceStore, trace_id: str) -> list[values.RelatedTrace]:
         )
         return "a span link" if is_linked else ""
 
+    # Related trace -> a description of what it shares with the queried trace.
     shared = {
         kept: description
         for kept in store
         if kept is not queried and (description := shared_with(kept))
     }
+    # Each summary lists the records of the queried trace's first topic first.
     topic = next((extent.records.topic for extent in queried.extents), None)
     return [
         values.RelatedTrace(summary=_summary(kept, topic), shared=shared[kept])
@@ -156,29 +167,33 @@ def _overlap(one: Extent, other: Extent) -> str:
     if b.start_offset is None or b.end_offset is None:
         return ""
     first, last = max(a.start_offset, b.start_offset), min(a.end_offset, b.end_offset)
+    if first > last:
+        return ""
     offsets = f"offset {first}" if first == last else f"offsets {first} to {last}"
-    return f"{offsets} of {a.topic}-{a.partition}" if first <= last else ""
+    return f"{offsets} of {a.topic}-{a.partition}"
 
 
 def _newest_of_each_activity(traces: Iterable[KeptTrace], limit: int) -> list[KeptTrace]:
-    """Returns up to `limit` traces, newest first, taking them from the activities in turn.
+    """Chooses up to `limit` traces, and returns them newest first.
 
-    Every activity's newest trace is chosen before any activity's second newest, and so on.
+    A frequent activity, such as producing, should not crowd out the others. So it chooses the
+    newest trace of every activity, then the second newest of every activity, and so on.
     """
     newest_first = sorted(traces, key=lambda kept: -kept.start_ns)
     count_by_activity: Counter[values.Activity] = Counter()
-    rank_in_activity = {}
+    rank_in_activity = {}  # 0 for an activity's newest trace, 1 for its second newest, ...
     for kept in newest_first:
         rank_in_activity[kept] = count_by_activity[kept.activity]
         count_by_activity[kept.activity] += 1
-    chosen = set(sorted(newest_first, key=rank_in_activity.__getitem__)[:limit])
+    by_rank = sorted(newest_first, key=lambda kept: rank_in_activity[kept])
+    chosen = set(by_rank[:limit])
     return [kept for kept in newest_first if kept in chosen]
 
 
 def _summary(kept: KeptTrace, topic: str | None = None) -> values.TraceSummary:
     """Summarizes a trace under the name of its earliest root span, listing `topic`'s records first."""
     spans = kept.trace.spans.values()
-    # Spans that name each other as parents leave no root.
+    # A trace has no root if its spans' parents form a cycle. Any span then names the trace.
     first = next(iter(kept.trace.roots() or spans))
     return values.TraceSummary(
         trace_id=kept.trace_id,
@@ -196,23 +211,23 @@ def _summary(kept: KeptTrace, topic: str | None = None) -> values.TraceSummary:
 def _records(kept: KeptTrace, topic: str | None) -> tuple[values.Records, ...]:
     """Returns up to `_MAX_RECORDS` of the record ranges that a trace names, those of `topic` first.
 
-    A topic without a partition, or a partition without offsets, is left out if another span
-    describes it more precisely.
+    A span may name just a topic, a topic and a partition, or also offsets. A vague entry is left
+    out if a more precise one exists: "orders" is dropped in favour of "orders, partition 3".
     """
     named = [extent.records for extent in kept.extents]
     topics_with_partition = {records.topic for records in named if records.partition is not None}
     partitions_with_offsets = {
         (records.topic, records.partition) for records in named if records.start_offset is not None
     }
-    most_precise = [
-        records
-        for records in named
-        if not (records.partition is None and records.topic in topics_with_partition)
-        and not (
-            records.start_offset is None
-            and (records.topic, records.partition) in partitions_with_offsets
-        )
-    ]
+    most_precise: list[values.Records] = []
+    for records in named:
+        if records.partition is None and records.topic in topics_with_partition:
+            continue
+        partition = (records.topic, records.partition)
+        if records.start_offset is None and partition in partitions_with_offsets:
+            continue
+        most_precise.append(records)
+    # False sorts before True, which puts the records of `topic` first.
     most_precise.sort(
         key=lambda e: (e.topic != topic, e.topic, e.partition or 0, e.start_offset or 0)
     )

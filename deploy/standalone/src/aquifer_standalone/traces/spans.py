@@ -56,6 +56,7 @@ class Trace:
         children = defaultdict(list)
         for span in sorted(self.spans.values(), key=lambda span: span.start_ns):
             children[span.parent_id].append(span)
+        # `pending` is a stack. Siblings are pushed in reverse, so the earliest is popped first.
         pending = [(0, root) for root in reversed(self.roots())]
         while pending:
             depth, span = pending.pop()

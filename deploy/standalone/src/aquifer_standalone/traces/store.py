@@ -67,23 +67,26 @@ class KeptTrace:
     size_bytes: int = _TRACE_BYTES
 
     def add(self, span: Span) -> None:
-        """Adds a span and records what it names, unless an exporter has sent it before.
+        """Adds a span, and updates the trace's activity, links, objects and extents from it.
 
-        A span past the limit of `COLLECTED_SPANS` is only counted, but can still mark the trace as
-        failed.
+        A span that was received before is ignored. A span past the limit of `COLLECTED_SPANS` is
+        only counted, but can still mark the trace as failed.
         """
         spans = self.trace.spans
         if span.span_id in spans:
             return
         self.ok = self.ok and span.ok
         # One place is reserved for the root, which ends last and would otherwise be left out.
-        is_full = len(spans) >= COLLECTED_SPANS.most - bool(span.parent_id)
+        is_root = not span.parent_id
+        max_spans = COLLECTED_SPANS.most if is_root else COLLECTED_SPANS.most - 1
+        is_full = len(spans) >= max_spans
         if is_full:
             self.omitted_spans += 1
             return
         spans[span.span_id] = span
         self.size_bytes += _size_bytes(span)
         self.start_ns = min(self.start_ns, span.start_ns)
+        # If spans have different activities, the trace takes the one listed first in `Activity`.
         activity = _ACTIVITIES.get(span.name, Activity.OTHER)
         self.activity = min(self.activity, activity, key=_RANKS.__getitem__)
         self.linked_ids.update(span.linked_ids)
@@ -98,23 +101,25 @@ class KeptTrace:
                 start_offset=_integer(span, semconv.START_OFFSET),
                 end_offset=_integer(span, semconv.END_OFFSET),
             )
-            self.extents[Extent(records, str(attributes.get(semconv.TOPIC_ID.key, "")))] = None
+            topic_id = str(attributes.get(semconv.TOPIC_ID.key, ""))
+            self.extents[Extent(records, topic_id)] = None  # Adds to the ordered set.
 
 
 class TraceStore:
     """Keeps recent traces within `max_bytes` of memory.
 
-    When full, it drops the trace that has gone longest without a span, from the activity that uses
-    most memory, so that produces do not displace segment copies.
+    When full, it picks the activity that uses the most memory, and drops that activity's least
+    recently updated trace. Frequent produce traces thus do not displace those of segment copies.
     """
 
     def __init__(self, max_bytes: int = COLLECTOR_MEMORY.most) -> None:
         self._max_bytes = max_bytes
         self._traces: dict[str, KeptTrace] = {}
+        # Each activity's trace ids as an ordered set, the least recently updated first.
         self._ids_by_activity: dict[Activity, OrderedDict[str, None]] = {
             activity: OrderedDict() for activity in Activity
         }
-        self._bytes = dict.fromkeys(Activity, 0)
+        self._bytes = dict.fromkeys(Activity, 0)  # The memory that each activity's traces take.
 
     def __iter__(self) -> Iterator[KeptTrace]:
         """In order of arrival."""
@@ -129,16 +134,16 @@ class TraceStore:
         if (kept := self._traces.get(span.trace_id)) is None:
             kept = self._traces[span.trace_id] = KeptTrace(span.trace_id, span.start_ns)
         else:
-            # The span may change the trace's activity and size.
+            # The span may change the trace's activity and size, so the trace leaves its activity's
+            # accounts here and is entered again below.
             self._remove_from_activity(kept)
         kept.add(span)
         self._ids_by_activity[kept.activity][kept.trace_id] = None
         self._bytes[kept.activity] += kept.size_bytes
         while sum(self._bytes.values()) > self._max_bytes:
             largest_activity = max(self._bytes, key=self._bytes.__getitem__)
-            self._remove_from_activity(
-                self._traces.pop(next(iter(self._ids_by_activity[largest_activity])))
-            )
+            stalest_id = next(iter(self._ids_by_activity[largest_activity]))
+            self._remove_from_activity(self._traces.pop(stalest_id))
 
     def _remove_from_activity(self, kept: KeptTrace) -> None:
         del self._ids_by_activity[kept.activity][kept.trace_id]

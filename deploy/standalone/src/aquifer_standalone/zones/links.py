@@ -74,9 +74,13 @@ class StoreLink(MeteredLink):
         self.flowing.set()
 
     async def _observe(self, chunk: bytes) -> None:
-        """Counts a chunk before it is forwarded, and counts and delays the S3 request that it begins."""
+        """Counts the bytes of one read from a socket, before they are forwarded.
+
+        If the bytes begin an S3 request, it also counts the request and delays it.
+        """
         await super()._observe(chunk)
-        # Requests are not pipelined, so each begins a chunk.
+        # A client waits for each response before its next request, so a request always begins at
+        # the start of a read.
         if request := _OBJECT_REQUEST.match(chunk):
             method, key = request.groups()
             if key.startswith(b"wal/"):

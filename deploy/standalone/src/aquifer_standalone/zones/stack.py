@@ -33,6 +33,12 @@ class ZonedStack(Stack):
     def __init__(
         self, settings: StackSettings, *, meter_brokers: bool = False, meter_clients: bool = False
     ) -> None:
+        """Prepares the stack, with proxies that count the traffic which the flags select.
+
+        Args:
+            meter_brokers: count the bytes between brokers, and between brokers and coordinators.
+            meter_clients: count the bytes between clients and brokers.
+        """
         self._meter_brokers = meter_brokers
         self._meter_clients = meter_clients
         self._running = AsyncExitStack()
@@ -41,7 +47,7 @@ class ZonedStack(Stack):
         self.broker_links: list[MeteredLink] = []
         self.client_links: list[MeteredLink] = []
         self.coordinator_links: list[MeteredLink] = []
-        super().__init__(settings)
+        super().__init__(settings)  # This calls `_specs`, which fills the lists of links.
 
     async def __aenter__(self) -> Self:
         """Opens all links and then starts the processes, so that the links are closed last."""
@@ -65,20 +71,24 @@ class ZonedStack(Stack):
     def traffic(self) -> Counter[str]:
         """Returns the traffic so far, by kind.
 
-        These keys count bytes: `brokers` (between brokers), `clients` (between clients and the
-        brokers outside the first zone) and `coordinator` (between all brokers and the
-        coordinators). These count store requests: `mirror` (PUTs of the journal's mirror) and each
-        HTTP method (requests for WAL files).
+        The keys are:
+
+        - `brokers`: bytes between brokers.
+        - `clients`: bytes between clients and the brokers outside the first zone.
+        - `coordinator`: bytes between all brokers and the coordinators.
+        - `mirror`: PUT requests for the journal's mirror.
+        - `PUT`, `GET` and the other HTTP methods: requests for WAL files.
         """
         zones = self.settings.brokers
         # Broker `n` is in zone `n % zones`, which is 0 for the first zone.
+        links_to_other_zones = [link for n, link in enumerate(self.client_links) if n % zones != 0]
         totals = Counter(
             brokers=sum(link.size_bytes for link in self.broker_links),
-            clients=sum(link.size_bytes for n, link in enumerate(self.client_links) if n % zones),
+            clients=sum(link.size_bytes for link in links_to_other_zones),
             coordinator=sum(link.size_bytes for link in self.coordinator_links),
             mirror=sum(link.mirror_puts for link in self.store_links),
         )
-        return sum((link.wal_requests for link in self.store_links), totals)
+        return sum((link.wal_requests for link in self.store_links), start=totals)
 
     def _specs(self) -> list[ProcessSpec]:
         """Reserves ports, creates the links, and returns the processes to run.
@@ -86,7 +96,7 @@ class ZonedStack(Stack):
         One storage replica for each zone replaces the base stack's single one.
         """
         zones = range(self.settings.brokers)
-        self._ports["storage"] += hold_ports(len(zones) - 1)
+        self._ports["storage"] += hold_ports(len(zones) - 1)  # The base stack holds the first.
         self._ports["replication"] = []
         self.store_links = [StoreLink(self._ports["s3"][0].number, STORE_DELAY_S) for _ in zones]
         if self._meter_brokers:

@@ -26,9 +26,14 @@ class RecordedLogStart:
     def within(self, lineage: Sequence[LeaderEpochEntry], log_end_offset: int) -> int:
         """Returns the offset below which this log start deletes the records of a given log.
 
-        That is `offset`, but at most the log's end, and at most the start of the first epoch in
-        `lineage` (the log's leader epochs) that is later than the recording epoch. If the recording
-        epoch is unknown, it is assumed to be the one before the log's latest.
+        The log has the leader epochs in `lineage`, and ends at `log_end_offset`. The result is
+        normally `self.offset`. It is lower if the log ends earlier, or if a later leader began to
+        write below `self.offset`, because that leader's records must stay.
+
+        For example, epoch 3 records the log start 100. After an unclean election, epoch 4 starts at
+        offset 80. The result is then 80.
+
+        If the epoch that recorded the log start is unknown, the log's latest epoch minus 1 is used.
         """
         recording_epoch = self.leader_epoch
         if recording_epoch is None:

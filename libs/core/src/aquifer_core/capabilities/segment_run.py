@@ -73,9 +73,10 @@ def trimmed_run(
     """
     found_bytes, last_covered_offset = 0, offset - 1
     for first, last, segment in chain[:MAX_RUN_SEGMENTS]:
-        if first > last_covered_offset + 1 or (
-            last_covered_offset >= offset and found_bytes >= max_bytes
-        ):
+        if first > last_covered_offset + 1:
+            return  # There is a gap before this segment.
+        has_first_segment = last_covered_offset >= offset
+        if has_first_segment and found_bytes >= max_bytes:
             return
         yield segment
         found_bytes += bytes_left(segment, max(offset, segment.start_offset))

@@ -124,6 +124,7 @@ class Acl(NamedTuple):
     def validate(self) -> None:
         """Raises `InvalidRequestError` unless the entry can be stored."""
         try:
+            # Each of these calls raises `ValueError` for an invalid value. The results are unused.
             ResourceType(self.resource_type)
             PatternType(self.pattern_type)
             Operation(self.operation)

@@ -45,21 +45,24 @@ class AclIndex:
     def __init__(self, acls: Iterable[Acl], *, default: bool) -> None:
         """Indexes the ACLs by resource pattern and principal.
 
-        For `allows_some_topic`, it also keeps a sample topic name that each ALLOW on topics
-        matches.
+        For each ACL that allows an operation on topics, it also stores one *sample*: a topic name
+        that the ACL matches. `allows_some_topic` tries these names.
         """
         self._default = default
+        # (resource type, pattern type, resource name) -> principal -> ACLs.
         self._by_pattern: dict[tuple[int, int, str], dict[str, list[Acl]]] = {}
         self._sample_topics_by_principal: dict[str, set[str]] = {}
         for acl in acls:
             pattern = (acl.resource_type, acl.pattern_type, acl.resource_name)
             self._by_pattern.setdefault(pattern, {}).setdefault(acl.principal, []).append(acl)
             if acl.resource_type == ResourceType.TOPIC and acl.permission_type == Permission.ALLOW:
-                # No ACL's name contains NUL, so it stands for "any other name with this prefix".
+                # The sample of a prefix is the prefix plus NUL. No ACL's name contains NUL, so this
+                # sample stands for any name with the prefix that has no more specific ACL.
                 suffix = "\0" if acl.pattern_type == PatternType.PREFIXED else ""
                 self._sample_topics_by_principal.setdefault(acl.principal, set()).add(
                     acl.resource_name + suffix
                 )
+        # `decide` looks up only the prefixes of a name that have one of these lengths.
         self._prefix_lengths = {
             len(name) for _, kind, name in self._by_pattern if kind == PatternType.PREFIXED
         }
@@ -79,14 +82,16 @@ class AclIndex:
 
         With `by_name`, only an ACL with exactly this resource name can allow the operation.
         """
+        # A long name bypasses the cache, which bounds the cache's memory.
         decide = self._cached if len(name) <= _MAX_CACHED_NAME else self._allows
         return decide(principal, host, operation, resource, name, by_name=by_name)
 
     def allows_some_topic(self, principal: str, host: str, operation: Operation) -> bool:
         """Whether any topic name exists for which the operation is allowed (KIP-679).
 
-        It tries one sample name for each of the principal's ALLOW ACLs on topics, and NUL, which
-        stands for a name that no ACL mentions.
+        It need not try every name. For each ALLOW ACL on topics that applies to the principal, it
+        tries one name that the ACL matches. It also tries the name NUL, which stands for a topic
+        that no ACL mentions.
         """
         names = (
             "\0",
@@ -112,6 +117,7 @@ class AclIndex:
         With `by_name`, only an ACL with exactly this resource name can allow the operation. Unlike
         `allows`, this is not cached.
         """
+        # The patterns that match the resource are its name, the wildcard, and prefixes of its name.
         patterns = [(resource, PatternType.LITERAL, literal) for literal in {name, WILDCARD}]
         patterns += [
             (resource, PatternType.PREFIXED, name[:prefix_length])
@@ -125,14 +131,20 @@ class AclIndex:
         other_hosts: list[Acl] = []
         for by_principal, user in itertools.product(resource_acls, {principal, _ANY_USER}):
             for acl in by_principal.get(user, ()):
-                if _covers(acl, operation):
-                    (matching if _matches_host(acl.host, host) else other_hosts).append(acl)
+                if not _covers(acl, operation):
+                    continue
+                if _matches_host(acl.host, host):
+                    matching.append(acl)
+                else:
+                    other_hosts.append(acl)
         if any(acl.permission_type != Permission.ALLOW for acl in matching):
-            allowed = False
+            allowed = False  # A DENY overrides every ALLOW.
         elif by_name:
             allowed = any(acl.resource_name == name for acl in matching)
+        elif resource_acls:
+            allowed = bool(matching)
         else:
-            allowed = bool(matching) if resource_acls else self._default
+            allowed = self._default  # The resource has no ACL for any principal.
         return Decision(allowed, bool(resource_acls), matching, other_hosts)
 
     def _allows(
@@ -163,8 +175,7 @@ def _matches_host(pattern: str, host: str) -> bool:
         return True
     try:
         address = ipaddress.ip_address(host)
-        return (getattr(address, "ipv4_mapped", None) or address) in ipaddress.ip_network(
-            pattern, strict=False
-        )
+        unmapped_address = getattr(address, "ipv4_mapped", None) or address
+        return unmapped_address in ipaddress.ip_network(pattern, strict=False)
     except ValueError:
         return False

@@ -47,11 +47,14 @@ def default_text(value: int | Iterable[str] | None) -> str:
 
 
 def relies_on(key: str, configs: Mapping[str, str], defaults: Iterable[ClusterDefault]) -> bool:
-    """Whether the cluster's default of `key` decides what a topic with these configs deletes.
+    """Whether a topic's deletion of records depends on the cluster's default for the config `key`.
 
-    It does if the topic does not set the key, and the key has an effect on the topic. A `remote.`
-    key needs tiering, a compaction key needs the cleanup policy `compact`, and a retention key
-    needs the policy `delete`.
+    That is so if the topic's own `configs` lack the key, and the key has an effect on the topic:
+
+    - `cleanup.policy` always has an effect.
+    - A compaction key has an effect if the cleanup policy includes `compact`.
+    - A retention key has an effect if the cleanup policy includes `delete`. A key that begins with
+      `remote.` also needs the topic to be tiered.
     """
     if key in configs:
         return False

@@ -36,18 +36,25 @@ def merged(ranges: Iterable[range]) -> list[range]:
     Takes linear time if the ranges are in order.
     """
     result: list[range] = []
-    for offsets in sorted(filter(None, ranges), key=attrgetter("start")):
+    non_empty = filter(None, ranges)
+    for offsets in sorted(non_empty, key=attrgetter("start")):
         if not result or offsets.start > result[-1].stop:
             result.append(offsets)
         elif offsets.stop > result[-1].stop:
+            # This range touches or overlaps the previous range, and extends it.
             result[-1] = range(result[-1].start, offsets.stop)
     return result
 
 
 def without(wanted: Iterable[range], held: Iterable[range]) -> list[range]:
-    """Returns the offsets that are in `wanted` but not in `held`, as non-empty ranges in order."""
+    """Returns the offsets that are in `wanted` but not in `held`, as non-empty ranges in order.
+
+    For example, `range(0, 10)` without `range(3, 5)` gives `range(0, 3)` and `range(5, 10)`.
+    """
     missing, held_ranges = [], deque(merged(held))
     for offsets in merged(wanted):
+        # `start` is the first offset of this wanted range that has not been examined yet. The
+        # offsets from there up to the next held range are missing.
         start = offsets.start
         while held_ranges and held_ranges[0].start < offsets.stop:
             missing.append(range(start, held_ranges[0].start))
@@ -57,4 +64,4 @@ def without(wanted: Iterable[range], held: Iterable[range]) -> list[range]:
                 break
             held_ranges.popleft()
         missing.append(range(start, offsets.stop))
-    return list(filter(None, missing))
+    return list(filter(None, missing))  # Drops the empty ranges.

@@ -35,15 +35,15 @@ class StoredGroup(NamedTuple):
     def is_in_use(self) -> bool:
         """Whether the group has members, or is a share group.
 
-        A classic group's fields are nested under `classic`. Fields that are compressed under
-        `packed` count as having members, because only a document with members is large enough to be
-        compressed.
+        A large document holds its fields in compressed form, under `packed`. Only a group with
+        members gets that large, so it counts as in use without being decompressed.
         """
         group = json.loads(self.document or "{}")
+        if group.get("type") == "share":
+            return True
+        # A classic group's fields are nested under `classic`.
         parts = (group, group.get("classic", {}))
-        return group.get("type") == "share" or any(
-            part.get("members") or part.get("packed") for part in parts
-        )
+        return any(part.get("members") or part.get("packed") for part in parts)
 
 
 def pack_text(text: str) -> str:

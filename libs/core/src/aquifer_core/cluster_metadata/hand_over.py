@@ -66,6 +66,7 @@ class HandOver:
         try:
             stream = zlib.decompressobj(_GZIP)
             document = json.loads(stream.decompress(data, _MAX_JSON_BYTES))
+            # The stream has not reached its end if the data is cut off, or exceeds the size limit.
             if not stream.eof or document["format"] > _FORMAT:
                 raise ValueError("it is incomplete, or of a newer release")
             return cls(
@@ -83,10 +84,11 @@ class HandOver:
 
 
 def latest_logs(hand_overs: Iterable[HandOver]) -> dict[TopicIdPartition, SealedLog]:
-    """Returns each partition's sealed log from the last attempt at a conversion.
+    """Returns the latest sealed log of each partition in some hand-overs.
 
-    That is the log with the highest metadata version. Within one version a log's bounds only rise,
-    so the log that sorts highest is the latest.
+    A conversion may take several attempts, so a partition can appear in several hand-overs. The
+    hand-over with the highest `version` counts. If the versions are equal, the log with the higher
+    leader epoch and offsets counts, because these only rise within one version.
     """
     logs = [(hand_over, log) for hand_over in hand_overs for log in hand_over.logs]
     # A partition's latest log sorts last, and so replaces its earlier ones in the dictionary.

@@ -111,6 +111,9 @@ class LinkPatterns:
 
     def __init__(self, topics: str, excluded: str = "", groups: str = "") -> None:
         self._topics = _compiled("--topics", topics)
+        # A topic whose name begins with `__` is copied only if the pattern asks for it explicitly.
+        # So remember the literal beginnings of the pattern's alternatives that start with `__`. For
+        # `orders|__audit-.*`, that is `__audit-`.
         literal_prefixes = (alternative.start for alternative in alternatives(topics))
         self._reserved_prefixes = tuple(
             prefix for prefix in literal_prefixes if prefix.startswith(RESERVED_PREFIX)
@@ -118,7 +121,8 @@ class LinkPatterns:
         self._excluded = _compiled("--exclude", excluded) if excluded else None
         self._groups = _compiled("--groups", groups) if groups else None
         for option, pattern in (("--topics", topics), ("--exclude", excluded)):
-            # Commas are legitimate in brackets, as in `{1,3}`.
+            # A comma or a space suggests a list such as `orders, users` instead of a pattern. Text
+            # in brackets is removed first, because a comma is legitimate there, as in `{1,3}`.
             if re.search(r"[,\s]", _BRACKETED.sub("", pattern)):
                 raise InvalidRequestError(
                     f"{option} has a comma or a space, which no topic name has; separate names "
@@ -132,8 +136,8 @@ class LinkPatterns:
     def passes_over(self, name: str) -> bool:
         """Whether a topic matches the pattern, but is left out for its reserved prefix `__`.
 
-        Such a topic is copied only if an alternative of the pattern begins with plain text that
-        starts with `__`, and the topic's name begins with that text.
+        The pattern must spell that prefix out. For example, the topic `__audit-1` is left out by
+        the pattern `.*`, but is copied by `orders|__audit-.*`.
         """
         return (
             name.startswith(RESERVED_PREFIX)
@@ -160,8 +164,10 @@ def _compiled(option: str, pattern: str) -> Any:
     """
     LINK_PATTERN.check(len(pattern))
     too_large = InvalidRequestError(f"{option} has too many repetitions; use * or + for some")
-    # RE2 expands counted repetitions and Unicode classes before it applies its memory limit.
-    if sum(map(pattern.count, ("{", r"\p", r"\P"))) > REGEX_EXPANSIONS.most:
+    # RE2 expands counted repetitions (`{3}`) and Unicode classes (`\pL`) before it applies its own
+    # memory limit, so their number is limited here, before compiling.
+    expansions = pattern.count("{") + pattern.count(r"\p") + pattern.count(r"\P")
+    if expansions > REGEX_EXPANSIONS.most:
         raise too_large
     try:
         compiled = compile_pattern(pattern)
@@ -236,7 +242,8 @@ def acl_text(acl: Acl) -> str:
     name = shortened(acl.resource_name, 100)
     if acl.pattern_type == PatternType.PREFIXED:
         name += WILDCARD
-    return f"{' '.join(words).lower().replace('_', ' ')} {name} for {shortened(acl.principal, 100)}"
+    phrase = " ".join(words).lower().replace("_", " ")
+    return f"{phrase} {name} for {shortened(acl.principal, 100)}"
 
 
 def covers(acl: Acl, name: str) -> bool:
@@ -260,17 +267,18 @@ def named(what: str, names: Collection[str]) -> list[str]:
 
 
 def equivalent_configs(values: Mapping[str, str]) -> dict[str, str]:
-    """Returns the overrides that give a topic here the same behaviour as at the source.
+    """Returns the config overrides that make a copied topic behave as it does at the source.
 
-    `values` are the source topic's effective configs. Two cases need an override. Before Kafka 4.0,
-    one limit covers both past and future timestamps, unless their own limits are set. And Kafka
-    takes any negative `retention.bytes` for no limit, which is -1 here.
+    `values` are the source topic's effective configs.
     """
     overrides = {}
+    # Before Kafka 4.0, one config limits both past and future timestamps, unless the config for
+    # that direction sets a limit. Aquifer uses only the two separate configs.
     if (combined_limit := values.get("message.timestamp.difference.max.ms")) is not None:
         for key in ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms"):
             if values.get(key, _NO_LIMIT) == _NO_LIMIT:
                 overrides[key] = combined_limit
+    # In Kafka any negative size means "no limit", but Aquifer accepts only -1.
     if values.get("retention.bytes", "").startswith("-"):
         overrides["retention.bytes"] = "-1"
     return overrides

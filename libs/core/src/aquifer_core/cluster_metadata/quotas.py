@@ -24,7 +24,10 @@ class QuotaKey(NamedTuple):
     client_id: str | None
 
     def validate(self, bytes_per_s: float | None) -> None:
-        """Raises `InvalidRequestError` unless the key and the rate are valid. None removes the quota."""
+        """Raises `InvalidRequestError` unless this key and the new rate for it are valid.
+
+        A rate of None is valid, and asks for the removal of the quota.
+        """
         if self.quota_type not in QUOTA_TYPES:
             raise InvalidRequestError(
                 f"quota type {self.quota_type[:100]!r} is not supported; use {' or '.join(QUOTA_TYPES)}"
@@ -35,7 +38,10 @@ class QuotaKey(NamedTuple):
             ACCESS_NAME.check(len(name.encode()))
             if "\0" in name:
                 raise InvalidRequestError("a name in a quota must not contain NUL")
-        if bytes_per_s is not None and not (1 <= bytes_per_s <= _MAX_RATE and bytes_per_s % 1 == 0):
+        if bytes_per_s is None:
+            return
+        is_valid_rate = 1 <= bytes_per_s <= _MAX_RATE and bytes_per_s % 1 == 0
+        if not is_valid_rate:
             raise InvalidRequestError(
                 f"{self.quota_type} must be a whole number of bytes per second, from 1 to 2^63"
             )

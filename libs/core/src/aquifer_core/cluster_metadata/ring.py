@@ -31,11 +31,13 @@ def shifted_replicas(
 ) -> tuple[int, ...]:
     """Returns a partition's broker ids, beginning with the broker at ring position `leader`.
 
-    The search for followers starts one position further on with each pass (`round_`) over the ring.
-    Each follower goes to a rack that has the fewest of the partition's replicas.
+    Each follower is the first remaining candidate in a rack that has the fewest of the partition's
+    replicas. The order of the candidates changes with `round_`, so that a leader gets different
+    followers in each pass over the ring.
     """
     size = len(ring)
-    # All brokers but the leader, in ring order after the leader, rotated by `round_`.
+    # The candidates are all brokers but the leader, in ring order after the leader, and rotated by
+    # `round_`. With the ring A B C D and the leader A, round 0 gives B C D and round 1 gives C D B.
     candidates = [
         ring[(leader + 1 + (round_ + step) % (size - 1)) % size] for step in range(size - 1)
     ]
@@ -54,8 +56,8 @@ def fixed_replicas(
 ) -> tuple[int, ...]:
     """Returns a partition's broker ids, with the same followers for a leader in every pass.
 
-    Only the followers' order rotates with `round_`, so that they share the partitions of a failed
-    leader.
+    Only the order of the followers rotates with `round_`. The first follower takes over if the
+    leader fails, so the rotation spreads a failed leader's partitions over all its followers.
     """
     leader_id, *followers = shifted_replicas(ring, leader, 0, factor)
     shift = round_ % max(1, len(followers))

@@ -243,8 +243,10 @@ class TopicInfo:
         for info in changed:
             index = bisect_left(partitions, info.partition, key=attrgetter("partition"))
             is_known = index < len(partitions) and partitions[index].partition == info.partition
-            # The slice has one item to replace if the partition is known, and is otherwise empty.
-            partitions[index : index + is_known] = [info]
+            if is_known:
+                partitions[index] = info
+            else:
+                partitions.insert(index, info)
         return replace(self, partitions=tuple(partitions))
 
 

@@ -89,7 +89,8 @@ class Transaction:
         if self.phase is TransactionPhase.ONGOING:
             return self.producer.epoch
         # If the end of the transaction bumped the epoch, its markers are one ahead of its batches.
-        return self.marker_producer.epoch - (self.marker_producer != self.previous_producer)
+        was_bumped = self.marker_producer != self.previous_producer
+        return self.marker_producer.epoch - 1 if was_bumped else self.marker_producer.epoch
 
     @property
     def commits_offsets(self) -> bool:
@@ -126,10 +127,15 @@ class Decision:
     committed: bool
 
     def decides(self, producer_epoch: int, last_coordinator_epoch: int) -> bool:
-        """Whether this decision is the outcome of the transaction that its producer has open in a log.
+        """Whether this decision applies to the transaction that the producer has open in some log.
 
-        The arguments are that log's state of the producer: its epoch, and the coordinator epoch of
-        its last marker.
+        It applies if the producer epochs match, and the log has not received this decision's marker
+        yet. A log that has the marker shows this decision's coordinator epoch or a higher one, and
+        its open transaction is then a later one.
+
+        Args:
+            producer_epoch: The producer's epoch in that log.
+            last_coordinator_epoch: The coordinator epoch of the producer's last marker in that log.
         """
         return (
             producer_epoch == self.producer_epoch

@@ -98,7 +98,10 @@ class WalReport:
 
 
 def validated_floor(report: WalReport, *, floor: int, leader_epoch: int) -> int:
-    """Returns the highest WAL epoch in which a report releases the files that it does not list.
+    """Returns the WAL epoch up to which a leader's report may release its partition's pins.
+
+    The partition stops pinning each file of that epoch or an earlier one, unless the report lists
+    the file. The epoch is the report's floor, capped at the cluster's floor.
 
     Returns -1, which releases nothing, if the report is not from the current leader. This is rule
     W5 in docs/internals/wal.md.

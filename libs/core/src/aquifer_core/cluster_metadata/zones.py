@@ -15,10 +15,12 @@ from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, BrokerIn
 
 
 def serving(brokers: Iterable[BrokerInfo], *, coordinated: bool) -> list[BrokerInfo]:
-    """Returns the live brokers that can serve coordinated topics, or other topics if not `coordinated`.
+    """Returns the live brokers that should serve clients.
 
-    A broker that has withdrawn, which asks that others serve its clients, counts only if all have
-    withdrawn.
+    With `coordinated`, only the brokers that support coordinated topics count.
+
+    A withdrawn broker has asked that other brokers serve its clients, so it is left out. If all
+    the brokers have withdrawn, all are returned.
     """
     live = [
         broker
@@ -40,9 +42,9 @@ def by_zone(brokers: Iterable[BrokerInfo], listener: str) -> dict[str, tuple[int
 def zone_broker(topic: str, partition: PartitionInfo, brokers: Collection[int]) -> int:
     """Returns which of a zone's `brokers` serves a coordinated partition.
 
-    That is the partition's leader if it is in the zone, or if the zone has no brokers. Otherwise
-    rendezvous hashing spreads the partitions, so that only one broker in each zone follows each
-    log.
+    The partition's leader serves if it is in the zone, or if the zone has no brokers. Otherwise a
+    hash of the partition's name picks one of the zone's brokers. This spreads the partitions, and
+    only one broker in each zone has to follow a given partition's log.
     """
     if not brokers or partition.leader in brokers:
         return partition.leader
@@ -63,20 +65,24 @@ class ZoneChange:
         self.is_empty = not self._changed
 
     def moves(self, topic: str, partition: int, leader: int) -> bool:
-        """Whether the zone's broker changes for a partition that keeps its leader.
+        """Whether the change makes another broker serve a partition to the zone's clients.
 
-        Unless the leader itself came or went, the choice changes only if a broker that came or went
-        outranks all that stayed. A few hashes usually rule that out.
+        The partition has the same `leader` before and after the change. `_changed` has the brokers
+        that joined or left the zone, and `_stayed` has the zone's other brokers.
         """
         if self.is_empty or leader in self._stayed:
+            # Nothing changed, or the leader is in the zone and serves it before and after.
             return False
         key = _name(topic, partition)
         if leader in self._changed or not self._stayed:
+            # Make the choice of `zone_broker` for the old and for the new brokers, and compare.
             chosen_before, chosen_after = (
                 leader if leader in brokers or not brokers else _highest_ranked(key, brokers)
                 for brokers in (self._before, self._after)
             )
             return chosen_before != chosen_after
+        # The leader is outside the zone, so the broker with the highest rank serves. If that is a
+        # broker that stayed, the choice is the same as before. A few hashes usually show this.
         best_changed_rank = max([_rank(key, broker_id) for broker_id in self._changed])
         for broker_id in self._stayed:  # noqa: SIM110 (a generator would take half of the time)
             if _rank(key, broker_id) > best_changed_rank:
@@ -99,12 +105,12 @@ def _rank(name: bytes, broker_id: int) -> bytes:
 def zone_leader(partition: PartitionInfo, brokers: Collection[int]) -> int:
     """Returns which of a zone's `brokers` serves a leader-based partition.
 
-    That is the real leader if it is an in-sync replica in the zone, or if the zone has no in-sync
-    replica. Otherwise it is one of the zone's in-sync replicas.
+    The real leader serves if it is an in-sync replica in the zone, or if the zone has no in-sync
+    replica. Otherwise rendezvous hashing picks one of the zone's in-sync replicas.
 
-    Rendezvous hashing keeps the choice stable, and its key is the leader's id. Diskless partitions
-    of one leader have the same followers, so they go to one broker per zone, whose WAL files then
-    need few commit requests.
+    The hash uses the leader's id instead of the partition's name. All diskless partitions of one
+    leader have the same followers, so the same broker in the zone serves all of them. That broker's
+    WAL files then hold batches for few leaders, and need few commit requests.
     """
     candidates = [replica for replica in partition.isr if replica in brokers]
     if not candidates or partition.leader in candidates:

@@ -45,6 +45,7 @@ async def in_order[T, R](
         async for item in items:
             running.append(asyncio.create_task(work(item)))
             if len(running) == at_once:
+                # The oldest task is removed only afterwards, so that `finally` still covers it.
                 yield await running[0]
                 running.popleft()
         while running:

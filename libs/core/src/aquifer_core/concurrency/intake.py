@@ -69,11 +69,14 @@ class Intake:
         self._slice_began_s = None
 
     def _turn(self, queue: _Queue) -> asyncio.Future[None]:
-        """Returns a future that completes at the caller's turn, and makes sure that waking is scheduled."""
+        """Adds a request to `queue`, and returns the future that `_wake` completes at its turn."""
         loop = asyncio.get_running_loop()
-        queue.append(turn := loop.create_future())
+        turn: asyncio.Future[None] = loop.create_future()
+        queue.append(turn)
         if not self._is_waking:
-            self._is_waking, _BACKLOGS[self] = True, loop
+            # A backlog begins. `_wake` reschedules itself from here on, until no request waits.
+            self._is_waking = True
+            _BACKLOGS[self] = loop  # For `has_backlog`.
             loop.call_soon(self._wake)
         return turn
 
@@ -82,19 +85,22 @@ class Intake:
 
         If any request was waiting, it schedules the next waking. Otherwise the backlog has ended.
         """
+        # This is decided before the queues are emptied, because a request that is woken now may
+        # find the slice used up and queue again.
         self._is_waking = bool(self._passed_over or self._waiting)
         for _ in range(_WOKEN_TOGETHER):
             if self._passed_over:
                 turn = self._passed_over.popleft()
             elif self._waiting:
-                queue = self._waiting.pop(sender := next(iter(self._waiting)))
+                sender = next(iter(self._waiting))
+                queue = self._waiting.pop(sender)
                 turn = queue.popleft()
                 if queue:
                     # Reinserting moves the sender behind all others.
                     self._waiting[sender] = queue
             else:
                 break
-            if not turn.done():
+            if not turn.done():  # The future is done if its request was cancelled.
                 turn.set_result(None)
         if self._is_waking:
             asyncio.get_running_loop().call_soon(self._wake_after_pause, _ITERATIONS_BETWEEN_SLICES)
@@ -102,10 +108,13 @@ class Intake:
             del _BACKLOGS[self]
 
     def _wake_after_pause(self, iterations: int, until_s: float | None = None) -> None:
-        """Lets `iterations` iterations of the loop pass for work in progress, and then calls `_wake`.
+        """Waits for `iterations` iterations of the event loop, and then calls `_wake`.
 
-        The pause ends early after the length of one slice, or if no request waits. The first call
-        runs after the requests that were woken last.
+        The pause lets the requests that have started make progress. This method reschedules itself
+        once per iteration. It stops early if no request waits, or at the time `until_s`.
+
+        The first call omits `until_s`, and sets it to one slice from now. That call runs after the
+        requests that `_wake` has just woken, so their time does not count toward the pause.
         """
         now_s = time.perf_counter()
         until_s = until_s or now_s + _SLICE_S

@@ -22,11 +22,12 @@ class LoadingCache[Key: Hashable, Value]:
 
     def __init__(self, capacity: int, weigh: Callable[[Value], int] = _one) -> None:
         capacity = max(capacity, 1)
-        # A value heavier than the capacity is kept alone.
+        # `LRUCache` refuses a value that is heavier than its capacity. The weight is therefore
+        # capped, so that such a value is cached and evicts all others.
         self._values: LRUCache[Key, Value] = LRUCache(
             capacity, lambda value: min(weigh(value), capacity)
         )
-        self._loads: dict[Key, asyncio.Future[Value]] = {}
+        self._loads: dict[Key, asyncio.Future[Value]] = {}  # The loads in progress.
         self._tasks = TaskOwner()
 
     async def get(self, key: Key, load: Callable[[], Awaitable[Value]]) -> Value:
@@ -59,7 +60,8 @@ class LoadingCache[Key: Hashable, Value]:
             self._loads[key] = future
             error_if_cancelled = RemoteStorageUnavailableError("the service is shutting down")
             self._tasks.start(
-                self._load(key, future, load), lambda: self._fail(key, future, error_if_cancelled)
+                self._load(key, future, load),
+                if_cancelled=lambda: self._fail(key, future, error_if_cancelled),
             )
         return future
 

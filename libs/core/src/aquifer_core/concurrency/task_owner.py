@@ -25,7 +25,11 @@ class TaskOwner:
     def start[T](
         self, work: Coroutine[Any, Any, T], if_cancelled: Callable[[], None] | None = None
     ) -> asyncio.Task[T]:
-        """Runs `work` in a new task. `if_cancelled` is called even if the task is cancelled before it starts."""
+        """Runs `work` in a new task, and returns the task. After `close`, it is cancelled at once.
+
+        `if_cancelled` is called if the task ends by cancellation. Unlike a handler inside `work`,
+        it also runs if the task is cancelled before `work` has begun.
+        """
 
         def ended(task: asyncio.Task[T]) -> None:
             self._tasks.discard(task)

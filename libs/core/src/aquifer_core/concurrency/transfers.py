@@ -52,12 +52,12 @@ class Transfers:
     async def run(self, size_bytes: int, patience_s: float | None) -> AsyncIterator[Transfer]:
         """Tracks the transfer that the block makes, and times it out if it seems to have stalled.
 
-        Each success of another transfer restarts the `patience_s`, until this transfer is
-        overtaken. The total time is therefore unbounded, and the block needs a deadline of its own.
+        The timeout is `patience_s`. It restarts whenever another transfer succeeds, because this
+        transfer may just be sharing a slow link. It stops restarting once this transfer is
+        overtaken. The total time is unbounded, so the block needs a deadline of its own.
 
         Raises:
-            TimeoutError: `patience_s` have passed since the transfer began or they were last
-                restarted.
+            TimeoutError: The timeout has expired.
         """
         now_s = asyncio.get_running_loop().time
         async with asyncio.timeout(patience_s) as timeout:
@@ -78,27 +78,35 @@ class Transfers:
     def may_have_stalled(self, transfer: Transfer) -> bool:
         """Whether a late transfer may have stalled, and so is worth repeating.
 
-        A slow link does not explain a small or an overtaken transfer. For any other, the cause is
-        unknown while no large transfer has succeeded since it began. Only the oldest is then
-        repeated, to find out, once it has taken three times as long as the last large success.
+        A repeat does not help if the transfer is late only because the link is slow.
         """
         if transfer.is_small or transfer.is_overtaken:
-            return True
-        return (
-            self._last_large_success_s < transfer.started_s
-            and asyncio.get_running_loop().time() - transfer.started_s
-            > 3 * self._last_large_duration_s
-            and transfer is self.oldest_large()
-        )
+            return True  # A slow link cannot explain the delay.
+        if self._last_large_success_s >= transfer.started_s:
+            # Another large transfer has succeeded meanwhile without overtaking this transfer, so
+            # the link works and is slow.
+            return False
+        # The cause is unknown. To find out, repeat only the oldest large transfer, once it has
+        # taken three times as long as the last large transfer that succeeded.
+        waited_s = asyncio.get_running_loop().time() - transfer.started_s
+        return waited_s > 3 * self._last_large_duration_s and transfer is self.oldest_large()
 
     def _succeeded(self, done: Transfer, now_s: float) -> None:
-        """Records a success, which either overtakes each open transfer or restarts its patience."""
+        """Records that `done` has succeeded, and updates the transfers that are still open.
+
+        Each open transfer that `done` has overtaken is marked. The timeouts of the transfers that
+        are not overtaken restart, because they may just be sharing a slow link.
+        """
+        duration_s = now_s - done.started_s
         if not done.is_small:
-            self._last_large_success_s, self._last_large_duration_s = now_s, now_s - done.started_s
+            self._last_large_success_s, self._last_large_duration_s = now_s, duration_s
         for other in self._open:
+            # `done` can overtake a large transfer only with at least half as many bytes.
             is_similar = other.is_small or 2 * done.size_bytes >= other.size_bytes
-            is_overtaken = is_similar and 2 * (now_s - done.started_s) < now_s - other.started_s
-            if is_overtaken:
+            other_waited_s = now_s - other.started_s
+            if is_similar and 2 * duration_s < other_waited_s:
                 other.is_overtaken = True
-            if not (other.patience_s is None or other.is_overtaken or other.timeout.expired()):
+            if other.is_overtaken:
+                continue
+            if other.patience_s is not None and not other.timeout.expired():
                 other.timeout.reschedule(now_s + other.patience_s)

@@ -50,7 +50,8 @@ class WriteRepeater[Name]:
             write: Stores the object under a name, within a deadline.
             name: The name to try first.
             second_name: The name for a repeat.
-            running: An empty list. On return it holds the slower attempt, if there is one.
+            running: An empty list, which receives the tasks of the attempts. If the write was
+                repeated, the slower attempt may still be in this list on return.
             may_repeat: Whether a late write may have stalled. It is polled until it returns true or
                 the write ends.
 
@@ -61,18 +62,22 @@ class WriteRepeater[Name]:
         self._tokens = min(self._tokens + _TOKENS_PER_OBJECT, _MAX_TOKENS)
         delay_s = max(_MIN_DELAY_S, _DELAY_MEDIANS * median(self._durations_s or [0]))
         running.append(self._tasks.start(self._attempt(write, name)))
+        # Wait until the first attempt ends, or until it is late and `may_repeat` agrees.
         ended, _ = await asyncio.wait(running, timeout=delay_s)
         while not (ended or may_repeat()):
             ended, _ = await asyncio.wait(running, timeout=_MIN_DELAY_S / 4)
         if not ended and self._tokens >= 1:
             self._tokens -= 1
             running.append(self._tasks.start(self._attempt(write, second_name)))
+        # Take the attempts as they end. The first success wins, and an error is raised only if no
+        # other attempt remains.
         while True:
             if not ended:
                 await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
             first = next(attempt for attempt in running if attempt.done())
             running.remove(first)
-            if not isinstance(result := first.result(), Exception):
+            result = first.result()
+            if not isinstance(result, Exception):
                 return result
             if not running:
                 raise result

@@ -97,12 +97,8 @@ def configs_to_store(
             replication factor, or leaves a conversion without a mode.
     """
     configs = _with_mode_deferred(configs, before, given)
-    # An implied value becomes declared if the change sets it, and is otherwise kept with its marker.
-    for key, marker in _IMPLIED_MARKERS.items():
-        if marker in (before or {}) and key in configs and key in given:
-            configs.pop(marker, None)
-        elif marker in (before or {}):
-            configs |= {key: _COORDINATED[key], marker: "true"}
+    _keep_implied_mode(configs, before or {}, given)
+    # Only a new or a coordinated topic gets the default mode directly. Others need a conversion.
     if before is None or is_coordinated(before):
         configs = dict(with_diskless_default(configs))
     _set_unused_aside(configs, before or {}, given)
@@ -110,11 +106,10 @@ def configs_to_store(
     _keep_link(configs, before or {})
     _keep_protection(configs, before or {})
     stored = {**configs, **implied_configs(configs, before)}
-    # A key that the cluster could have added needs a marker to count as declared.
+    # The cluster can add the keys in `_MARKERS` itself. Where that is possible for this topic, a
+    # marker records that the key came from the user instead.
     for key, marker in _MARKERS.items():
-        is_declared = key in configs and (
-            before is None or key in given or marker in configs or not _may_be_added(key, before)
-        )
+        is_declared = _is_declared(key, configs, before, given)
         if is_declared and _may_be_added(key, stored):
             stored[marker] = "true"
         else:
@@ -144,10 +139,13 @@ def with_factor(stored: Mapping[str, str], replication_factor: int) -> dict[str,
 def declared_factor(stored: Mapping[str, str]) -> int | None:
     """Returns the replication factor that was declared for a coordinated topic, or None.
 
-    No factor is stored for a topic that was created with the default factor while that was 1.
-    Stored by 0.4.0: topics without it.
+    The result is None if no valid factor is stored. A topic has no stored factor if it was created
+    with the cluster's default factor, and that default was 1.
+
+    Stored by 0.4.0: topics without a stored factor.
     """
     text = stored.get(REPLICATION_FACTOR, "")
+    # The length is checked so that `int` never parses a huge number.
     is_number = text.isdecimal() and len(text) <= len(str(REPLICAS.most))
     return int(text) if is_number and 0 < int(text) <= REPLICAS.most else None
 
@@ -163,6 +161,7 @@ def requested_configs(stored: Mapping[str, str]) -> dict[str, str]:
     if not conversion_of(stored):
         return configs
     if _IMPLIED_CONVERSION in stored:
+        # The user made the topic diskless without naming a mode, so the mode will be implied.
         return with_implied_mode(configs)
     return configs | {DISKLESS_MODE: "coordinator"}
 
@@ -183,13 +182,16 @@ def declared_configs(stored: Mapping[str, str]) -> dict[str, str]:
     Internal keys and implied configs are left out.
     """
     requested = requested_configs(stored)
-    return {
-        key: value
-        for key, value in requested.items()
-        if key not in INTERNAL_KEYS
-        and not (key in _IMPLIED_MARKERS and _IMPLIED_MARKERS[key] in requested)
-        and (not _may_be_added(key, stored) or _MARKERS[key] in stored)
-    } | unused_configs(stored)
+    declared: dict[str, str] = {}
+    for key, value in requested.items():
+        if key in INTERNAL_KEYS:
+            continue
+        if key in _IMPLIED_MARKERS and _IMPLIED_MARKERS[key] in requested:
+            continue  # A marker says that the cluster has set this key.
+        if _may_be_added(key, stored) and _MARKERS[key] not in stored:
+            continue  # The cluster can add this key, and no marker says that the user has set it.
+        declared[key] = value
+    return declared | unused_configs(stored)
 
 
 def operator_configs(stored: Mapping[str, str]) -> dict[str, str]:
@@ -213,9 +215,14 @@ def _with_mode_deferred(
 ) -> dict[str, str]:
     """Returns `configs` with the state of a conversion begun, continued or cancelled.
 
-    An existing topic does not get the mode `coordinator` at once: it gets the key `CONVERSION`
-    instead. That key is recomputed from `before`, because a request that replaces all configs
-    deletes it.
+    An existing topic does not get the mode `coordinator` at once. It gets the key `CONVERSION`
+    instead, which holds the conversion's progress. A request that replaces all configs deletes that
+    key, so the progress is always taken from `before`.
+
+    Args:
+        configs: The topic's configs with the change applied.
+        before: What was stored before the change; None for a new topic.
+        given: The keys that the change names.
 
     Raises:
         InvalidConfigurationError: The change removes the mode of a topic that is being converted,
@@ -223,15 +230,18 @@ def _with_mode_deferred(
     """
     stored = _without_conversion(configs)
     if before is None or is_coordinated(before):
-        return stored
-    current = conversion_of(before)
+        return stored  # A new or a coordinated topic needs no conversion.
+    current = conversion_of(before)  # The conversion in progress, if any.
+    # A conversion is *implied* if the user set `diskless.enable=true` and named no mode. It is
+    # *explicit* if the user set `diskless.mode=coordinator`.
     was_implied = current is not None and _IMPLIED_CONVERSION in before
-    is_bare = is_true(configs, DISKLESS_ENABLE) and DISKLESS_MODE not in configs
-    is_untouched = DISKLESS_MODE not in given and CONVERSION not in given
-    if is_bare and (was_implied or not is_true(before, DISKLESS_ENABLE)):
-        # The user made the topic diskless without naming a mode, which implies `coordinator`.
+    was_explicit = current is not None and not was_implied
+    is_diskless_without_mode = is_true(configs, DISKLESS_ENABLE) and DISKLESS_MODE not in configs
+    leaves_mode_alone = DISKLESS_MODE not in given and CONVERSION not in given
+    if is_diskless_without_mode and (was_implied or not is_true(before, DISKLESS_ENABLE)):
+        # An implied conversion continues, or begins because this change makes the topic diskless.
         stored |= {CONVERSION: str(current or Conversion()), _IMPLIED_CONVERSION: "true"}
-    elif is_coordinated(configs) or (current and is_untouched and not was_implied):
+    elif is_coordinated(configs) or (was_explicit and leaves_mode_alone):
         # The user asks for `coordinator`, or asked earlier and this change leaves the mode alone.
         stored.pop(DISKLESS_MODE, None)
         stored[CONVERSION] = str(current or Conversion())
@@ -240,7 +250,7 @@ def _with_mode_deferred(
         # be tiered only during a conversion.
         for key in (DISKLESS_ENABLE, REMOTE_STORAGE_ENABLE):
             stored.pop(key, None)
-    elif current and is_bare:
+    elif current and is_diskless_without_mode:
         remedy = (
             f"the topic is being converted; to cancel that, also unset {DISKLESS_ENABLE}, or set "
             f"{DISKLESS_MODE}=leader"
@@ -253,21 +263,59 @@ def _without_conversion(configs: Mapping[str, str]) -> dict[str, str]:
     return {key: configs[key] for key in configs if key not in (CONVERSION, _IMPLIED_CONVERSION)}
 
 
+def _keep_implied_mode(
+    configs: dict[str, str], before: Mapping[str, str], given: Container[str]
+) -> None:
+    """Carries the implied values of `diskless.enable` and `diskless.mode` over from `before`.
+
+    It changes `configs` in place. If the change itself sets such a key, the key loses its marker
+    and becomes declared.
+    """
+    for key, marker in _IMPLIED_MARKERS.items():
+        if marker not in before:
+            continue
+        if key in configs and key in given:
+            configs.pop(marker, None)
+        else:
+            configs |= {key: _COORDINATED[key], marker: "true"}
+
+
+def _is_declared(
+    key: str, configs: Mapping[str, str], before: Mapping[str, str] | None, given: Container[str]
+) -> bool:
+    """Whether a key of `_MARKERS` is in `configs` because a user has set it.
+
+    The other arguments are those of `configs_to_store`.
+    """
+    if key not in configs:
+        return False
+    if before is None or key in given:
+        return True  # The user sets it in this request.
+    # The key was stored before. It is the user's if it has its marker, or if the cluster could not
+    # have added it.
+    return _MARKERS[key] in configs or not _may_be_added(key, before)
+
+
 def _set_unused_aside(
     configs: dict[str, str], before: Mapping[str, str], given: Container[str]
 ) -> None:
     """Moves each value that a diskless topic cannot have to its `aquifer.unused.` key, in place.
 
-    This applies if the cluster made the topic diskless, not the user, or if the key was set aside
-    before. Such values are not refused, because Kafka accepts them for the plain topic that the
-    user asked for.
+    For example, a user asks for a plain topic with `unclean.leader.election.enable=true`, and the
+    cluster makes the topic diskless. Kafka would accept that request, so the value is stored
+    without effect instead of being refused.
+
+    If the user made the topic diskless, a value is moved only if its key was set aside before.
     """
-    for key, unused in _UNUSED.items():
+    is_diskless_implied = _IMPLIED_MARKERS[DISKLESS_ENABLE] in configs
+    for key, unused_key in _UNUSED.items():
         if key in given:
-            configs.pop(unused, None)
-        is_contrary = configs.get(key, "").strip().lower() == str(not DISKLESS_VALUES[key]).lower()
-        if is_contrary and (_IMPLIED_MARKERS[DISKLESS_ENABLE] in configs or unused in before):
-            configs[unused] = configs.pop(key)
+            # The change sets or deletes the key, which replaces any value that was set aside.
+            configs.pop(unused_key, None)
+        forbidden_value = "false" if DISKLESS_VALUES[key] else "true"
+        is_forbidden = configs.get(key, "").strip().lower() == forbidden_value
+        if is_forbidden and (is_diskless_implied or unused_key in before):
+            configs[unused_key] = configs.pop(key)
 
 
 def _keep_factor(configs: dict[str, str], before: Mapping[str, str]) -> None:
@@ -279,6 +327,7 @@ def _keep_factor(configs: dict[str, str], before: Mapping[str, str]) -> None:
     text = configs.pop(REPLICATION_FACTOR, before.get(REPLICATION_FACTOR))
     if text is not None and _has_factor(configs):
         configs[REPLICATION_FACTOR] = text
+        # An invalid factor is refused only if this change sets it, not if it was stored already.
         if declared_factor(configs) is None and text != before.get(REPLICATION_FACTOR):
             raise refusal(REPLICATION_FACTOR, text, f"must be between 1 and {REPLICAS.most}")
 

@@ -144,6 +144,7 @@ def _value(definition: Definition, properties: Mapping[str, str]) -> Any:
     if not given:
         return definition.default
     values = [definition.parse(properties[name], name) for name in given]
+    # If the key is set under several names, all of them must have the same value.
     for name, value in zip(given[1:], values[1:], strict=True):
         if value != values[0]:
             raise InvalidConfigurationError(

@@ -18,11 +18,15 @@ _PATTERN_KEYS: Final = ("read.replica.topics", "principal.mapping.rules", "allow
 
 
 def _loses_backslash(key: str, source: str) -> bool:
-    r"""Whether a backslash was meant as itself.
+    r"""Whether an entry has a backslash that its author meant literally, but that parsing removes.
 
-    That is so before a letter or digit that starts no escape (`\d`), before any letter in a path (`C:\temp`), and
-    before an operator in a pattern (`\.`).
+    `source` is the entry's text in the file. A backslash counts as meant literally if it precedes:
+
+    - a letter or digit that begins no Java escape, as in `\d`;
+    - in a path, any letter but `u`, as in `C:\temp`;
+    - in a regular expression, an operator, as in `\.`.
     """
+    # The letters that are accepted after a backslash, as in `\t` and `\u00e9`.
     escapes = "u" if key.endswith(_PATH_KEYS) else "tnrfu"
     operators = ".[](){}*+?|^$/" if key.endswith(_PATTERN_KEYS) else ""
     return any(
@@ -40,12 +44,15 @@ def find_value_mistake(key: str, entry: KeyValue) -> str | None:
     `key` is the property that receives the value. It differs from `entry.key` if the entry is in a
     config provider's file.
     """
+    # A lone surrogate in the parsed value comes from text that only looked like a Unicode escape.
     if _loses_backslash(key.lower(), entry.source) or re.search("[\ud800-\udfff]", entry.value):
         return rf"the value of {entry.key} would lose a backslash; write it as \\"
-    # An escaped character is deliberate, so it is masked with `_`. JAAS values are exempt, because
-    # their syntax has quotes and comments of its own.
+    # Join continued lines, and replace each escaped character with `_`, because an escaped quote
+    # or `#` is deliberate.
     written = _ESCAPE.sub(lambda escape: "" if "\n" in escape[1] else "_", entry.source)
-    mistake = find_quotes_or_comment(_KEY.sub("", written, count=1))
+    written_value = _KEY.sub("", written, count=1)
+    mistake = find_quotes_or_comment(written_value)
+    # JAAS values are exempt, because their syntax has quotes and comments of its own.
     if mistake and not key.lower().endswith("sasl.jaas.config"):
         return (
             f"the value of {entry.key} {mistake}, which would become part of it; remove the quotes or"

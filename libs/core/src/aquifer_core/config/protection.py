@@ -17,12 +17,15 @@ PROTECTED: Final = "aquifer.protected.at.source"
 def protection_of(stored: Mapping[str, str]) -> bool | None:
     """Returns whether ACLs protect a topic at its source, or None if the source has not said.
 
-    The result is False for a topic that was never copied from a source. Stored by 0.7.0: only
-    copies whose source has not said.
+    The result is False for a topic that was never copied from a source.
+
+    Stored by 0.7.0: copied topics that all lack the key, so their result is None.
     """
     if PROTECTED in stored:
         return stored[PROTECTED] != "false"
-    return None if link_of(stored) or is_replica_topic(stored) else False
+    if link_of(stored) or is_replica_topic(stored):
+        return None  # The topic is a copy, but no answer is stored yet.
+    return False
 
 
 def is_protected(stored: Mapping[str, str]) -> bool:

@@ -18,6 +18,9 @@ _PLAIN_VALUE_CHARACTERS: Final = 32
 def check_config_sizes(configs: Mapping[str, str], before: Mapping[str, str] | None = None) -> None:
     """Checks the configs that a resource would have after a change; `before` is None for a new one.
 
+    A count or a size is checked only if the change increases it. Stored configs that exceed a limit
+    can thus be kept or shrunk.
+
     Raises:
         InvalidConfigurationError: The change grows something past its limit, or contains NUL.
     """

@@ -412,7 +412,8 @@ def parse_topic_defaults(properties: Mapping[str, str]) -> dict[str, Any]:
         if name is not None:
             defaults[key] = definition.parse(properties[name], name)
             if key.endswith(".ms") and defaults[key] > 0:
-                defaults[key] *= _UNIT_MS.get(name.rpartition(".")[2], 1)
+                unit = name.rsplit(".", 1)[-1]  # Such as "hours" for `log.retention.hours`.
+                defaults[key] *= _UNIT_MS.get(unit, 1)
     return defaults
 
 
@@ -462,12 +463,14 @@ def implied_configs(
     `before` has the configs before the change.
     """
     implied = {}
-    had_placeholders = may_have_placeholders(before or {}) and not is_converting_compacted(
-        before or {}
-    )
-    if had_placeholders and not may_have_placeholders(configs):
+    before = before or {}
+    # A compacted topic is written as a classic one during its conversion, so it has used no WAL
+    # files although it has `diskless.enable=true`.
+    was_diskless = may_have_placeholders(before) and not is_converting_compacted(before)
+    is_diskless = may_have_placeholders(configs)
+    if was_diskless and not is_diskless:
         implied[DISKLESS_USED] = "true"
-    if (implied or may_have_placeholders(configs)) and REMOTE_STORAGE_ENABLE not in configs:
+    if (was_diskless or is_diskless) and REMOTE_STORAGE_ENABLE not in configs:
         implied[REMOTE_STORAGE_ENABLE] = "true"
     return implied
 
@@ -490,6 +493,7 @@ def check_topic_configs(
         InvalidConfigurationError: Names the key, the value and the remedy.
     """
     configs = {**configs, **implied_configs(configs, before)}
+    # `configs` has the texts that are set. `values` has them parsed, on top of the defaults.
     values = dict(defaults or {})
     for key, text in configs.items():
         if "\0" in key or "\0" in text:
@@ -509,14 +513,20 @@ def check_topic_configs(
         # These topics may be compacted although they are tiered, so the checks below must not see
         # the policy.
         values["cleanup.policy"] = ()
-    if may_have_placeholders(configs):
+    if may_have_placeholders(configs):  # The topic is or was diskless.
         _check_diskless(values)
+    was_tiered = is_true(before or {}, REMOTE_STORAGE_ENABLE)
     if values.get(REMOTE_STORAGE_ENABLE):
-        _check_tiered(values, was_tiered=is_true(before or {}, REMOTE_STORAGE_ENABLE))
+        _check_tiered(values, was_tiered=was_tiered)
         _check_local_retention(values, configs)
-    elif is_true(before or {}, REMOTE_STORAGE_ENABLE) and not (
-        values.get("remote.log.delete.on.disable") or is_converting_compacted(before or {})
-    ):
+    elif was_tiered:
+        _check_tiering_may_stop(values, before or {})
+
+
+def _check_tiering_may_stop(values: Mapping[str, Any], before: Mapping[str, str]) -> None:
+    """Refuses to disable a topic's tiering without the user's consent to delete its remote data."""
+    # A compacted topic is tiered only for its conversion, so cancelling that needs no consent.
+    if not (values.get("remote.log.delete.on.disable") or is_converting_compacted(before)):
         raise refusal(
             REMOTE_STORAGE_ENABLE,
             "false",
@@ -535,9 +545,8 @@ def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) ->
         raise refusal(
             DISKLESS_MODE, mode, f"a coordinated topic cannot be converted back; {remedy}"
         )
-    if (is_coordinated(configs) or conversion_of(configs)) and not is_true(
-        configs, DISKLESS_ENABLE
-    ):
+    is_or_becomes_coordinated = is_coordinated(configs) or conversion_of(configs) is not None
+    if is_or_becomes_coordinated and not is_true(configs, DISKLESS_ENABLE):
         remedy = f"a coordinated topic is always diskless; set {DISKLESS_ENABLE}=true"
         raise refusal(DISKLESS_ENABLE, "false", remedy)
 
@@ -545,14 +554,17 @@ def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) ->
 def _check_compaction_lags(
     values: Mapping[str, Any], configs: Mapping[str, str], before: Mapping[str, str] | None
 ) -> None:
-    """Refuses a minimum compaction lag above the maximum, unless the change leaves both as they were.
+    """Refuses a `min.compaction.lag.ms` that exceeds `max.compaction.lag.ms`.
 
-    Stored by 0.4.0: such lags.
+    Stored by 0.4.0: topics with such a pair of lags. A change that touches neither lag is therefore
+    accepted, so that the other configs of such a topic can still be changed.
     """
     if before is not None and all(configs.get(key) == before.get(key) for key in _COMPACTION_LAGS):
         return
     min_key, max_key = _COMPACTION_LAGS
-    if (lag_ms := values.get(min_key, 0)) > (max_lag_ms := values.get(max_key, LONG_MAX)):
+    lag_ms = values.get(min_key, 0)
+    max_lag_ms = values.get(max_key, LONG_MAX)
+    if lag_ms > max_lag_ms:
         raise refusal(min_key, str(lag_ms), f"it must not exceed {max_key} ({max_lag_ms})")
 
 
@@ -568,6 +580,7 @@ def _check_policy_kept(configs: Mapping[str, str], before: Mapping[str, str]) ->
             "policy once that is complete"
         )
         if "compact" in before.get("cleanup.policy", "") and not conversion_of(before):
+            # This change begins the conversion of a topic that is compacted and tiered already.
             remedy = (
                 "the bucket has segments of an earlier conversion, which may be the only copy; first set"
                 f" {_KEEP_ALL}, then convert the topic, and restore those settings once that is complete"
@@ -576,7 +589,11 @@ def _check_policy_kept(configs: Mapping[str, str], before: Mapping[str, str]) ->
 
 
 def _check_diskless(values: Mapping[str, Any]) -> None:
-    """Refuses compaction, and any value that contradicts `_DISKLESS_NEEDS`, for a topic that is or was diskless."""
+    """Refuses the parsed config values that a topic cannot have if it is or was diskless.
+
+    Such a topic must not be compacted, and needs the boolean values in `_DISKLESS_NEEDS`. For a
+    coordinated topic that may be compacted, the caller blanks `cleanup.policy` in `values`.
+    """
     subject = "a topic that is or was diskless"
     if "compact" in (policy := values.get("cleanup.policy", ())):
         remedy = (
@@ -615,7 +632,8 @@ def _check_local_retention(values: Mapping[str, Any], configs: Mapping[str, str]
     for key in ("retention.ms", "retention.bytes"):
         local, total = values.get(f"local.{key}", _SAME_AS_TOTAL), values.get(key)
         if total is None or local in (_SAME_AS_TOTAL, total):
-            continue
+            continue  # The total is unknown, or the local retention equals it.
+        # -1 means unlimited, so a local retention of -1 exceeds any limited total.
         if total >= 0 and not 0 <= local <= total:
             raise refusal(f"local.{key}", str(local), f"it must not exceed {key} ({total})")
         if values.get("remote.log.copy.disable"):

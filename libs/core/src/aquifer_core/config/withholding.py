@@ -71,17 +71,21 @@ def withheld_findings(brokers: Iterable[_Broker], topics: Iterable[_Topic]) -> l
     """
     if not (broker_ids := withholding_brokers(brokers)):
         return []
+    # Topic names by protection at the source: True, False, or None if the source has not said.
     names: dict[bool | None, list[str]] = {}
     for topic in topics:
         names.setdefault(protection_of(topic.configs), []).append(topic.name)
     ask = "upgrade the link's manager or the replica's source, and let the source's brokers run; otherwise "
-    return [
-        FindingCode.RECORDS_WITHHELD.found(
-            subject, withheld_text(broker_ids, names[state], why), first + WITHHELD_REMEDY
+    findings: list[Finding] = []
+    if protected := names.get(True):
+        cause = withheld_text(broker_ids, protected, IS_PROTECTED)
+        findings.append(
+            FindingCode.RECORDS_WITHHELD.found("protected topics", cause, WITHHELD_REMEDY)
         )
-        for state, subject, why, first in (
-            (True, "protected topics", IS_PROTECTED, ""),
-            (None, "unchecked topics", "whose source has not said whether it has ACLs", ask),
+    if unchecked := names.get(None):
+        why = "whose source has not said whether it has ACLs"
+        cause = withheld_text(broker_ids, unchecked, why)
+        findings.append(
+            FindingCode.RECORDS_WITHHELD.found("unchecked topics", cause, ask + WITHHELD_REMEDY)
         )
-        if state in names
-    ]
+    return findings
