@@ -101,7 +101,7 @@ async def console(
         trace_viewer=parse_viewer(trace_viewer) if trace_viewer else None,
     )
     kafka = session.options.kafka
-    # A mistake in these is reported now, and not on every page.
+    # The Kafka options are parsed here only to report a mistake at the start, not on every page.
     ClientSettings.read(kafka.bootstrap, kafka.command_config, kafka.properties)
     if session.options.tls is not None and session.options.token_file is None:
         raise typer.BadParameter(

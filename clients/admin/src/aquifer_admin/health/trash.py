@@ -28,12 +28,15 @@ async def read_trash_summary(metadata: Metadata) -> TrashSummary | None:
     try:
         state = await metadata.describe_trash()
         topics = [each for page in await metadata.list_trashed_topics() for each in page.topics]
+        # A request is a restore or an erasure. `is_due` means that no storage service works on it.
         stalled_requests = [
             each for each in await list_requests(metadata) if each.error or each.is_due
         ]
     except AquiferError:
         return None
-    notice, count, incomplete = None, len(topics), [each for each in topics if each.missing_offsets]
+    count = len(topics)
+    incomplete = [each for each in topics if each.missing_offsets]
+    notice = None
     if stalled_requests:
         kind = "A restore" if stalled_requests[0].HasField("restore") else "An erasure"
         cause = stalled_requests[0].error or "no storage service is working on it"
@@ -47,5 +50,6 @@ async def read_trash_summary(metadata: Metadata) -> TrashSummary | None:
     elif count:
         notice = f"The trash has {counted(count, 'deleted topic')}; see `aquifer trash list`."
     elif state.grace_ms and state.lacks_storage:
+        # A grace period is set, but there is no storage service to keep deleted segments.
         notice = grace_text(state)
     return TrashSummary(grace_ms=state.grace_ms, deleted_topics=count, notice=notice)

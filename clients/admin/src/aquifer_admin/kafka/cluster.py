@@ -95,7 +95,8 @@ class KafkaCluster(Router):
         self._missing_topic_hint = hint
 
     def client_properties(self) -> dict[str, Any]:
-        """What a librdkafka client needs to reach the same brokers."""
+        """Returns the properties that a librdkafka client needs to reach the same brokers."""
+        # The first address is normally that of the broker that answered last.
         servers = dict.fromkeys((*self.addresses()[:1], *self.brokers.values()))
         return self._security.librdkafka() | {
             "bootstrap.servers": ",".join(map(address_text, servers)),
@@ -227,7 +228,8 @@ class KafkaCluster(Router):
         def leader(name: str, number: int) -> Address | AquiferError:
             if isinstance(topic := topics[name], AquiferError):
                 return topic
-            return self.brokers.get(topic.leaders.get(number, -1)) or UnavailableError(
+            leader_id = topic.leaders.get(number, -1)
+            return self.brokers.get(leader_id) or UnavailableError(
                 f"{name}-{number} has no leader; see `aquifer status`"
             )
 
@@ -278,7 +280,9 @@ async def connect(
     from aquifer_client.kafka.wire import Connections  # noqa: PLC0415
 
     options = session.options
-    listeners, cluster_id = {"": list(settings.bootstrap)}, None
+    # Listener name -> addresses. The listener of the bootstrap brokers has no known name.
+    listeners = {"": list(settings.bootstrap)}
+    cluster_id = None  # The id that the brokers must have; None accepts any cluster.
     hint = "check the name, or create the topic first"
     if not settings.bootstrap:
         snapshot = snapshot or await _snapshot(session)
@@ -339,8 +343,8 @@ async def _snapshot(session: Session) -> Snapshot:
 def _listeners(snapshot: Snapshot) -> dict[str, list[Address]]:
     """Returns the addresses of the live broker nodes by listener name, in the order to try them.
 
-    A listener that brokers also use among themselves comes last. Within a listener, brokers that
-    say that they differ from the others come last.
+    A listener that brokers also use among themselves comes last. Within a listener, a broker comes
+    last if it reports `differences` from the other brokers.
 
     Raises:
         UnavailableError: no broker node is running.
@@ -362,4 +366,5 @@ def _listeners(snapshot: Snapshot) -> dict[str, list[Address]]:
             "no broker node is running; start one, or pass --bootstrap for Apache Kafka",
             reason=ErrorReason.PEER_UNAVAILABLE,
         )
-    return {listener: found[listener] for listener in sorted(found, key=internal.__contains__)}
+    internal_last = sorted(found, key=lambda listener: listener in internal)
+    return {listener: found[listener] for listener in internal_last}

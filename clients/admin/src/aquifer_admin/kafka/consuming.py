@@ -91,25 +91,24 @@ async def find_ranges(
         found = whole(await cluster.offsets(keys, timestamp_ms, committed=stable))
         return {number: offset for (_, number), offset in found.items()}
 
-    log_starts, high_watermarks = await offsets(EARLIEST), await offsets(LATEST, stable=False)
+    log_starts = await offsets(EARLIEST)
+    high_watermarks = await offsets(LATEST, stable=False)
     ends = await offsets(LATEST) if committed else high_watermarks
     if held_back := [number for number, end in ends.items() if end < high_watermarks[number]]:
         notify(
             f"an open transaction holds back {topic.name}-{held_back[0]} from offset {ends[held_back[0]]}"
             f"{_others(held_back)}; --uncommitted reads past it"
         )
-    starts = log_starts | {
-        number: start_offset for number, start_offset in start.resumed.items() if number in ends
-    }
     if start.timestamp_ms == LATEST:
         starts = ends
     elif start.timestamp_ms is not None:
-        found = await offsets(start.timestamp_ms)
+        found = await offsets(start.timestamp_ms)  # -1 where no record is that recent.
         starts = {
             number: ends[number] if start_offset < 0 else start_offset
             for number, start_offset in found.items()
         }
     elif start.offset is not None and start.offset < 0:
+        # A negative offset counts back from the end.
         starts = {
             number: max(log_starts[number], end + start.offset) for number, end in ends.items()
         }
@@ -119,25 +118,37 @@ async def find_ranges(
                 f"offset {start.offset} is past the end of topic {topic.name!r}; use at most {log_end}"
             )
         starts = {number: min(start.offset, end) for number, end in high_watermarks.items()}
-    elif past_end := [
-        number for number, start_offset in starts.items() if start_offset > high_watermarks[number]
-    ]:
-        reset = f"--topic {topic.name} --partition {past_end[0]} --to-latest --apply"
-        raise OffsetOutOfRangeError(
-            f"the group's offset {starts[past_end[0]]} is past the end of {topic.name}-{past_end[0]};"
-            f" move it with `aquifer groups reset {shell_arguments(start.group_id, options=reset)}`"
-        )
-    if deleted := [
-        number for number, start_offset in starts.items() if start_offset < log_starts[number]
-    ]:
+    else:
+        starts = _resumed_starts(topic.name, start, log_starts, high_watermarks)
+    deleted = [number for number, offset in starts.items() if offset < log_starts[number]]
+    if deleted:
+        first = deleted[0]
         notify(
-            _deleted_text(topic.name, deleted[0], starts[deleted[0]], log_starts[deleted[0]])
-            + _others(deleted)
+            _deleted_text(topic.name, first, starts[first], log_starts[first]) + _others(deleted)
         )
     return {
         number: range(max(start_offset, log_starts[number]), ends[number])
         for number, start_offset in starts.items()
     }
+
+
+def _resumed_starts(
+    topic: str, start: Start, log_starts: dict[int, int], high_watermarks: dict[int, int]
+) -> dict[int, int]:
+    """Returns the group's offset in each partition, or the log start where the group has none.
+
+    Raises:
+        OffsetOutOfRangeError: an offset of the group is past the end of its partition.
+    """
+    starts = {number: start.resumed.get(number, offset) for number, offset in log_starts.items()}
+    for number, offset in starts.items():
+        if offset > high_watermarks[number]:
+            reset = f"--topic {topic} --partition {number} --to-latest --apply"
+            raise OffsetOutOfRangeError(
+                f"the group's offset {offset} is past the end of {topic}-{number};"
+                f" move it with `aquifer groups reset {shell_arguments(start.group_id, options=reset)}`"
+            )
+    return starts
 
 
 class Reader:
@@ -170,17 +181,19 @@ class Reader:
         self._follow = follow
         self._reads_new_partitions = follow and all_partitions
         self._notify = notify
+        # Partition number -> the exclusive end of its range. When following, ranges have no end.
         self._ends = {} if follow else {number: offsets.stop for number, offsets in ranges.items()}
-        # A partition is removed from `_positions` once its range has been read.
+        # Partition number -> the next offset. A partition is removed once its range has been read.
         self._positions = {
             number: offsets.start for number, offsets in ranges.items() if offsets or follow
         }
-        self._watched_at = time.monotonic()
-        self._is_cut_off = False
+        self._watched_at = time.monotonic()  # When `_watch` last reread the topic's metadata.
+        self._is_cut_off = False  # Whether the brokers were unavailable at that time.
         properties = cluster.client_properties()
         self._ignored: tuple[int, ...] = _IGNORED
         if properties.get("sasl.mechanism", "").upper() == "OAUTHBEARER":
-            # librdkafka offers an expired token until it has the next. `_watch` notices a real refusal.
+            # librdkafka logs in with an expired token until it has a new token, so its login errors
+            # can be temporary. If the login is really refused, `_watch` fails too.
             self._ignored += (KafkaError._AUTHENTICATION,)
         self._consumer = create_client(
             LIBRARY.get().consumer,
@@ -238,15 +251,9 @@ class Reader:
             if self._follow:
                 return batch
             if time.monotonic() > deadline:
-                # The consumer skips aborted records without returning them, so only its own
-                # positions show whether it is still making progress.
-                positions = self._consumer.position(
-                    [self._topic_partition(*position) for position in self._positions.items()]
-                )
-                progress = {
-                    position.partition: max(position.offset, self._positions[position.partition])
-                    for position in positions
-                }
+                # The consumer may have been skipping aborted records. So give up only if it has not
+                # moved since the last deadline, or since the start of this call.
+                progress = self._consumer_positions()
                 if progress == (last_progress or self._positions):
                     number = min(progress)
                     raise DeadlineExceededError(
@@ -256,6 +263,20 @@ class Reader:
                         "or increase --timeout"
                     )
                 deadline, last_progress = time.monotonic() + patience_s, progress
+
+    def _consumer_positions(self) -> dict[int, int]:
+        """Returns how far librdkafka's consumer has got in each unfinished partition.
+
+        The consumer skips aborted records without returning them, so it can be ahead of
+        `_positions`.
+        """
+        positions = self._consumer.position(
+            [self._topic_partition(*position) for position in self._positions.items()]
+        )
+        return {
+            position.partition: max(position.offset, self._positions[position.partition])
+            for position in positions
+        }
 
     async def _poll(self, max_records: int) -> Batch:
         """Takes the messages that the consumer has ready, and returns the records within the ranges.
@@ -291,6 +312,7 @@ class Reader:
         """
         if offset <= self._positions.get(number, offset):
             return
+        # When following, a partition has no end, so the default is an end that is not reached yet.
         end = self._ends.get(number, offset + 1)
         batch.positions[number] = self._positions[number] = min(offset, end)
         if offset >= end:

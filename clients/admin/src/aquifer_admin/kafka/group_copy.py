@@ -76,10 +76,12 @@ async def plan_copy(
     if isinstance(target_group, AquiferError):
         raise target_group
     _require_idle(target_group, "the source")
-    if not (names := set(topics or by_topic(origin_group.offsets))):
+    names = set(topics or by_topic(origin_group.offsets))
+    if not names:
         raise InvalidRequestError(f"{group_subject(group_id)} has no offsets; add --topic")
     keys = await _same_partitions(origin, target, names)
-    # The ends are read last, so that they are not below what the group has read.
+    # The log ends are read after the group's offsets, so that they cover all that the group has
+    # read.
     starts = whole(await target.offsets(keys, EARLIEST))
     ends = whole(await target.offsets(keys, LATEST))
     plan = [
@@ -94,9 +96,12 @@ async def plan_copy(
         )
         for key in keys
     ]
-    details = {key: detail for key, detail in origin_group.details.items() if key in ends}
+    # The end of each commit's leader epoch shows whether the target has truncated records that the
+    # group has read.
     epochs = {
-        key: commit.leader_epoch for key, commit in details.items() if commit.leader_epoch >= 0
+        key: commit.leader_epoch
+        for key, commit in origin_group.details.items()
+        if key in ends and commit.leader_epoch >= 0
     }
     epoch_ends = whole(await target.epoch_ends(epochs))
     for change in plan:
@@ -142,7 +147,8 @@ def _check(change: CopiedOffset, epoch_end: int, *, rewind: bool) -> None:
             f"the source has deleted offsets {new} to {change.log_start_offset - 1} of {where}, "
             f"which the group has not read; {choose}"
         )
-    if new > (end := min(change.log_end_offset, new if epoch_end < 0 else epoch_end)):
+    end = change.log_end_offset if epoch_end < 0 else min(change.log_end_offset, epoch_end)
+    if new > end:
         raise InvalidRequestError(
             f"the group has read {where} up to offset {new}, but the source has given up those from {end} on; {choose}"
         )

@@ -154,8 +154,8 @@ async def read_groups(
 async def read_offsets(cluster: KafkaCluster, group_ids: Sequence[str]) -> Results[str, Group]:
     """Reads only the offsets of groups, which needs no permission on the topics of their members.
 
-    A group without committed offsets is tried as a share group. One that does not exist is returned
-    as an empty group.
+    Each group is first asked for its committed offsets. If it has none, it is asked for the start
+    offsets of a share group. A group that does not exist is returned as an empty group.
     """
 
     async def ask(coordinator: Address, ids: list[str]) -> Results[str, Group]:
@@ -171,11 +171,13 @@ async def read_offsets(cluster: KafkaCluster, group_ids: Sequence[str]) -> Resul
             try:
                 response = await cluster.ask(coordinator, request, groups=still_empty)
             except UnsupportedError:
-                if is_share:
+                if is_share:  # This broker has no share groups.
                     break
                 raise
             for row in response.groups:
-                if row.error_code not in _OTHER_TYPE and (row.error_code or row.topics):
+                if row.error_code in _OTHER_TYPE:
+                    continue
+                if row.error_code or row.topics:
                     found[row.group_id] = _with_offsets(
                         new_group(row.group_id, is_share=is_share), row
                     )
@@ -211,13 +213,17 @@ async def measure_lag(
     `topic` and `only` restrict the partitions. A partition without a leader has an error and no
     lag.
     """
-    keys = {key for group in groups for key in group.partitions if topic in (None, key[0])}
+    keys = {key for group in groups for key in group.partitions}
+    if topic is not None:
+        keys = {(name, number) for name, number in keys if name == topic}
     if only is not None:
         keys.intersection_update(only)
     starts, ends = await in_parallel(cluster.offsets(keys, end) for end in (EARLIEST, LATEST))
 
     def measured(group: Group, key: PartitionKey) -> PartitionLag:
-        offset, start, end = group.offsets.get(key), starts[key], ends[key]
+        """Returns a group's lag in one partition. A lag that the broker reports is preferred."""
+        offset = group.offsets.get(key)
+        start, end = starts[key], ends[key]  # Each is an offset or an error.
         lag = group.share_lags.get(key)
         if lag is None and offset is not None and isinstance(end, int):
             lag = max(0, end - offset)
@@ -279,20 +285,18 @@ async def _commit(
     details: Mapping[PartitionKey, CommitDetails],
 ) -> list[Any]:
     """Sends OffsetCommit from outside the group, and returns each partition's error code."""
-    topics = [
-        {
-            "name": name,
-            "partitions": [
-                {
-                    "partition_index": number,
-                    "committed_offset": offsets[name, number],
-                    "committed_leader_epoch": epoch,
-                    "committed_metadata": commit_metadata,
-                }
-                for number in numbers
-                for epoch, commit_metadata in (details.get((name, number), CommitDetails()),)
-            ],
+
+    def partition_entry(name: str, number: int) -> dict[str, Any]:
+        commit = details.get((name, number), CommitDetails())
+        return {
+            "partition_index": number,
+            "committed_offset": offsets[name, number],
+            "committed_leader_epoch": commit.leader_epoch,
+            "committed_metadata": commit.metadata,
         }
+
+    topics = [
+        {"name": name, "partitions": [partition_entry(name, number) for number in numbers]}
         for name, numbers in by_topic(offsets).items()
     ]
     response = await cluster.ask(
@@ -333,15 +337,17 @@ async def _read(cluster: KafkaCluster, coordinator: Address, ids: list[str]) -> 
     """Describes the groups `ids` at their coordinator, and adds each group's offsets."""
     results = await _describe(cluster, coordinator, ids)
     groups = {group_id: result for group_id, result in results.items() if isinstance(result, Group)}
-    for request, is_share in _OFFSET_REQUESTS:
+    # One request reads the offsets of share groups, and another reads those of all other groups.
+    for request, is_for_share_groups in _OFFSET_REQUESTS:
         wanted = [
-            {"group_id": group_id, "topics": None}
+            {"group_id": group_id, "topics": None}  # None asks for all topics.
             for group_id, group in groups.items()
-            if (group.kind == SHARE) is is_share
+            if (group.kind == SHARE) == is_for_share_groups
         ]
         if wanted:
-            for group in (await cluster.ask(coordinator, request, groups=wanted)).groups:
-                results[group.group_id] = _with_offsets(groups[group.group_id], group)
+            response = await cluster.ask(coordinator, request, groups=wanted)
+            for row in response.groups:
+                results[row.group_id] = _with_offsets(groups[row.group_id], row)
     return results
 
 
@@ -364,9 +370,11 @@ async def _describe(
         except UnsupportedError:
             continue
         for group in response.groups:
-            if group.error_code and group.error_code not in _OTHER_TYPE:
+            if group.error_code in _OTHER_TYPE:
+                continue
+            if group.error_code:
                 results[group.group_id] = refusal(group_subject(group.group_id), group.error_code)
-            elif not group.error_code and group.group_state != "Dead":
+            elif group.group_state != "Dead":  # Older brokers report an unknown group as dead.
                 results[group.group_id] = _group(kind, group)
     if remaining := tuple(group_id for group_id in ids if group_id not in results):
         listed = await _listing(cluster, coordinator)
@@ -388,7 +396,7 @@ def _group(kind: str, described: Any) -> Group:
     """Converts the description of a `classic`, `consumer` or `share` group, with its members."""
     from aquifer_client.kafka.assignments import assigned_partitions  # noqa: PLC0415
 
-    def held(member: Any) -> Iterable[PartitionKey]:
+    def partitions_of(member: Any) -> Iterable[PartitionKey]:
         if kind != "classic":
             topics = member.assignment.topic_partitions
             return ((topic.topic_name, number) for topic in topics for number in topic.partitions)
@@ -402,7 +410,7 @@ def _group(kind: str, described: Any) -> Group:
             instance_id=getattr(member, "group_instance_id", getattr(member, "instance_id", None)),
             client_id=member.client_id,
             host=member.client_host.removeprefix("/"),
-            partitions=tuple(sorted(held(member))),
+            partitions=tuple(sorted(partitions_of(member))),
         )
         for member in sorted(
             described.members, key=lambda member: (member.client_id, member.member_id)
@@ -428,7 +436,8 @@ def _with_offsets(group: Group, fetched: Any) -> Group | AquiferError:
             if partition.error_code:
                 return refusal(group_subject(group.group_id), partition.error_code)
             key = (topic.topic_name if is_share else topic.name, partition.partition_index)
-            if (offset := partition.start_offset if is_share else partition.committed_offset) >= 0:
+            offset = partition.start_offset if is_share else partition.committed_offset
+            if offset >= 0:
                 offsets[key] = offset
                 if not is_share:
                     details[key] = CommitDetails(

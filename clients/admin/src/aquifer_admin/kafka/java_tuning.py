@@ -51,7 +51,9 @@ def for_librdkafka(properties: Mapping[str, str]) -> dict[str, str]:
         if key in _SOCKET_BUFFERS:
             translated[f"socket.{key}"] = "0" if value == "-1" else value  # the system's default
         elif key == _IGNORE_KEYS and value.lower() in ("true", "false"):
-            translated |= {"partitioner": "random"} if value.lower() == "true" else {}
+            # librdkafka lacks this property, but its random partitioner ignores keys too.
+            if value.lower() == "true":
+                translated["partitioner"] = "random"
         elif value or key not in _JAVA_CODE:
             translated[_RENAMED.get(key, key)] = value
     if not NOT_IDEMPOTENT.isdisjoint(translated.items()):
@@ -98,12 +100,12 @@ def _check_harmless(key: str, *, names_protocol: bool) -> None:
     starts_like_security = first in _LOGIN_WORDS or difflib.get_close_matches(
         first, _SECURITY_WORDS, cutoff=0.75
     )
-    # A security word after a prefix may belong to another client of the application. That is
-    # assumed if the file says how this client connects, or the key names another kind of server.
-    may_be_for_this_client = not names_protocol and _OTHER_SERVERS.isdisjoint(words)
-    if starts_like_security or (
-        may_be_for_this_client and not set(others).isdisjoint(_SECURITY_WORDS)
-    ):
+    # A key with a security word after a prefix, such as `schema.registry.ssl.protocol`, may belong
+    # to another client of the application. Such a key is harmless if it names another kind of
+    # server, or if the file sets this client's `security.protocol`.
+    has_later_security_word = any(word in _SECURITY_WORDS for word in others)
+    is_for_other_client = names_protocol or any(word in _OTHER_SERVERS for word in words)
+    if starts_like_security or (has_later_security_word and not is_for_other_client):
         raise InvalidConfigurationError(
             f"the client property {key} is unknown, and seems to be about security; give it Kafka's"
             " name, which starts with security., ssl. or sasl., or remove it"

@@ -58,9 +58,9 @@ class LineParser:
             if layout.encoding == RAW
             else codecs.getincrementaldecoder(layout.encoding)(_AS_NUL)
         )
-        self._first_bytes = b""
-        self._pending = bytearray()
-        self._line_number = 0
+        self._first_bytes = b""  # The input's first three bytes, which may be a byte order mark.
+        self._pending = bytearray()  # The line that is not finished yet.
+        self._line_number = 0  # The number of lines that have been read.
         self._line_end = b"\n"
 
     def feed(self, data: bytes) -> Iterator[Line]:
@@ -76,20 +76,12 @@ class LineParser:
         max_length = self._max_bytes + len(self._layout.key_separator or b"") + len(b"\r")
         if self._line_end not in data:
             if not final and len(self._pending) <= max_length:
-                return
-            # CR ends lines only where no LF does, as in Excel's "CSV (Macintosh)".
+                return  # Wait for the rest of the line.
+            # The input has ended, or the line is too long. If the text has had no LF at all, its
+            # lines may end with CR, as in Excel's "CSV (Macintosh)".
             if self._text and self._line_number == 0:
                 self._line_end = b"\r"
-        pieces = bytes(self._pending).split(self._line_end)
-        if self._text and codecs.BOM_UTF8 in self._pending:
-            # Each of several joined files can start with a byte order mark, even an empty one.
-            pieces = [_BYTE_ORDER_MARKS.sub(b"", piece) for piece in pieces]
-        if self._text and b"\0" in self._pending:
-            # A NUL marks invalid text. The buffered lines before it are withheld too, because if
-            # the input is really UTF-16, they are wrong as well.
-            index = next(index for index, piece in enumerate(pieces) if b"\0" in piece)
-            raise self._not_text(self._line_number + index + 1)
-        *lines, rest = pieces
+        *lines, rest = self._split_pending()
         self._pending = bytearray(rest)
         # An unfinished line that is already too long is passed on, so that `_record` refuses it.
         if rest and (final or len(rest) > max_length):
@@ -98,6 +90,22 @@ class LineParser:
             self._line_number = number
             if record := self._record(number, line.removesuffix(b"\r") if self._text else line):
                 yield record
+
+    def _split_pending(self) -> list[bytes]:
+        """Returns the buffered input as lines. The last line is unfinished, and may be empty.
+
+        Raises:
+            ValueError: a line is not valid text. No line is returned then, because the earlier
+                lines are wrong too if the input is really UTF-16.
+        """
+        lines = bytes(self._pending).split(self._line_end)
+        if self._text and codecs.BOM_UTF8 in self._pending:
+            # The input may be several files that were joined, each with its own byte order mark.
+            lines = [_BYTE_ORDER_MARKS.sub(b"", line) for line in lines]
+        if self._text and b"\0" in self._pending:  # The decoder turns invalid bytes into NUL.
+            index = next(index for index, line in enumerate(lines) if b"\0" in line)
+            raise self._not_text(self._line_number + index + 1)
+        return lines
 
     def _as_utf8(self, decoder: codecs.IncrementalDecoder, data: bytes) -> bytes:
         """Decodes the next piece of input, and returns it as UTF-8.
@@ -114,7 +122,8 @@ class LineParser:
         except UnicodeError:
             # The codecs utf-16 and utf-32 raise it if there is no byte order mark.
             raise self._not_text(self._line_number + 1) from None
-        # A byte order mark does not count towards the length of an unfinished line.
+        # With nothing pending, `data` starts a line. A byte order mark there is removed at once, so
+        # that it does not count towards the limit on the line's length.
         return data if self._pending else _BYTE_ORDER_MARKS.sub(b"", data)
 
     def _not_text(self, number: int) -> ValueError:

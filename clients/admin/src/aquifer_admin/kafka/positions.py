@@ -90,10 +90,12 @@ async def group_positions(
 async def _committed(metadata: Metadata, group: str, topic: TopicInfo | None) -> list[GroupOffset]:
     """Reads a group's committed offsets in one topic, or in all if `topic` is None.
 
-    The service lists offsets by topic and partition. For one topic, the listing starts just before
-    its partition 0, and ends at the first page that reaches another topic.
+    The service lists a group's offsets in pages, ordered by topic and partition. To read one topic,
+    this starts after that topic's partition -1, and stops at a page that ends in another topic.
     """
     found: list[GroupOffset] = []
+    # With one entry more than the topic has partitions, a single page can show where the topic
+    # ends.
     page_size = min(_PAGE_SIZE, len(topic.partitions) + 1) if topic else _PAGE_SIZE
     after = cluster_pb2.TopicPartition(topic=topic.name, partition=-1) if topic else None
     while True:
@@ -105,9 +107,11 @@ async def _committed(metadata: Metadata, group: str, topic: TopicInfo | None) ->
             for offset in page.offsets
             if offset.offset >= 0 and (topic is None or offset.topic == topic.name)
         )
-        if not page.has_more or (topic and page.offsets[-1].topic != topic.name):
+        if not page.has_more:
             return found
         last = page.offsets[-1]
+        if topic and last.topic != topic.name:
+            return found
         after = cluster_pb2.TopicPartition(topic=last.topic, partition=last.partition)
 
 

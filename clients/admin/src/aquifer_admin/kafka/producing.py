@@ -62,17 +62,18 @@ class Sender:
         headers: Sequence[tuple[str, bytes]],
     ) -> None:
         batch_bytes = min(batch_bytes, _LARGEST_REQUEST_BYTES - _REQUEST_OVERHEAD_BYTES)
-        overhead = sum(_HEADER_OVERHEAD_BYTES + len(k.encode()) + len(v) for k, v in headers)
-        self.max_bytes = max(0, batch_bytes - _RECORD_OVERHEAD_BYTES - overhead)
+        header_bytes = sum(_HEADER_OVERHEAD_BYTES + len(k.encode()) + len(v) for k, v in headers)
+        self.max_bytes = max(0, batch_bytes - _RECORD_OVERHEAD_BYTES - header_bytes)
         self.stored: dict[int, Stored] = {}
         self.size_bytes = 0
         self._topic = topic
+        # The sender gives up if no record is acknowledged for `_patience_s` after `_progress_at`.
         self._patience_s = PATIENCE * cluster.timeout_s
         self._progress_at = time.monotonic()
-        self._unconfirmed_lines: set[int] = set()
-        self._in_flight = 0
-        self._failure: AquiferError | None = None
-        self._last_error = ""
+        self._unconfirmed_lines: set[int] = set()  # The lines that are in flight or have failed.
+        self._in_flight = 0  # The number of records that await their delivery report.
+        self._failure: AquiferError | None = None  # The first failure, which `check` raises.
+        self._last_error = ""  # librdkafka's last error, as a suffix for the timeout's message.
         self._producer = create_client(
             LIBRARY.get().producer,
             defaults=cluster.client_properties()
@@ -110,6 +111,7 @@ class Sender:
         """
         line_number, key, value = line
         if not self._in_flight:
+            # Time without records in flight does not count as a lack of progress.
             self._progress_at = time.monotonic()
         while True:
             try:
@@ -119,7 +121,8 @@ class Sender:
                 self.check()
                 await asyncio.sleep(IDLE_S)
             except KafkaException as error:
-                # A fatal error, such as a missing ACL, tells more than the refusal that follows it.
+                # An earlier fatal error, such as a missing ACL, may be the real cause. `check`
+                # raises that error if there is one.
                 self.check()
                 raise client_failure(f"line {line_number}", error.args[0]) from error
         self._in_flight += 1

@@ -45,16 +45,18 @@ def read_properties(file: Path) -> dict[str, str]:
 def _mistake(entry: KeyValue) -> str | None:
     """Returns what is wrong with an entry, or None if nothing is.
 
-    Java reads any line as a property. A stray line, such as one of a password or a private key, is
-    refused here without being quoted. An entry counts as a property if it has `=` or `:` after a
-    plausible key, or a dotted key and a value.
+    Java reads any line as a property, even a stray line of a password or a private key. Such a line
+    is refused here, and the message does not quote it.
     """
     key, value = entry.key, entry.value
     is_dotted = _DOTTED_KEY.fullmatch(key)
-    # The last line of Base64 ends with =, and so has no value.
+    # A key without dots is plausible if it is a word in lower case. Any other word also needs a
+    # value, because the last line of Base64 text, such as `Zm9vYg==`, looks like a key without one.
     is_word = _WORD_KEY.fullmatch(key) or (_OWN_KEY.fullmatch(key) and value.strip("= "))
     has_separator = entry.source.lstrip().removeprefix(key).lstrip().startswith(("=", ":"))
-    if not ((is_dotted or is_word) if has_separator else (is_dotted and value)):
+    # Java also accepts `key value`, without `=` or `:`. Here that form needs a dotted key.
+    is_property = (is_dotted or is_word) if has_separator else (is_dotted and value)
+    if not is_property:
         return (
             r"expected key=value; if it continues the line before, end that one with \ and no space"
         )

@@ -61,20 +61,21 @@ class ClientSettings:
         Raises:
             InvalidConfigurationError: A value is malformed. The message contains no secret.
         """
-        given = _named_once(dict(map(_property, properties or ())))
-        saved = without_membership(_named_once(read_properties(file))) if file else {}
-        written = without_unknown(saved) | given
-        providers = ConfigProviders(written)
-        unused = kafka_security.unused_prefixes(
-            providers.resolve(_PROTOCOL, written.get(_PROTOCOL, "SASL_SSL"))
-        )
+        from_options = _with_java_names(dict(map(_property, properties or ())))
+        from_file = without_membership(_with_java_names(read_properties(file))) if file else {}
+        unresolved = without_unknown(from_file) | from_options
+        # Kafka's config providers resolve references in values, such as `${env:PASSWORD}`.
+        providers = ConfigProviders(unresolved)
+        # The default, SASL_SSL, uses all security properties, so that none is dropped.
+        protocol = providers.resolve(_PROTOCOL, unresolved.get(_PROTOCOL, "SASL_SSL"))
+        unused_prefixes = kafka_security.unused_prefixes(protocol)
         if bootstrap is not None:
-            written.pop(BOOTSTRAP, None)
-        merged = {
-            key: providers.resolve(key, value)
-            for key, value in written.items()
-            if (key in given or not key.startswith(unused)) and not is_provider_key(key)
-        }
+            unresolved.pop(BOOTSTRAP, None)
+        merged: dict[str, str] = {}
+        for key, value in unresolved.items():
+            is_unused_in_file = key not in from_options and key.startswith(unused_prefixes)
+            if not is_unused_in_file and not is_provider_key(key):
+                merged[key] = providers.resolve(key, value)
         servers = merged.pop(BOOTSTRAP, bootstrap)
         security = security_of(merged)
         return cls(
@@ -98,7 +99,7 @@ class Security:
         self, properties: Mapping[str, str], tls: TlsClientSettings | None, listener: str = ""
     ) -> None:
         self.protocol = properties.get(_PROTOCOL, _implied(properties, tls, listener)).upper()
-        self._properties = _named_once({**properties, _PROTOCOL: self.protocol})
+        self._properties = _with_java_names({**properties, _PROTOCOL: self.protocol})
         if tls and self.protocol.endswith("SSL"):
             given = self._properties.keys()
             if tls.ca_file and given.isdisjoint((stores.TRUSTSTORE, stores.CERTIFICATES)):
@@ -126,7 +127,8 @@ def _implied(properties: Mapping[str, str], tls: TlsClientSettings | None, liste
     """Infers the security protocol when `security.protocol` is not given.
 
     SASL properties always imply TLS, so that a password is sent in the clear only on explicit
-    request.
+    request. Any other security property implies SSL. So do the `--tls-*` options (`tls`), unless
+    the listener is named PLAINTEXT.
     """
     if any(key.startswith("sasl.") for key in properties):
         return "SASL_SSL"
@@ -136,14 +138,16 @@ def _implied(properties: Mapping[str, str], tls: TlsClientSettings | None, liste
 def parse_addresses(text: str, option: str = "--bootstrap") -> tuple[Address, ...]:
     """Parses a comma-separated list; raises `InvalidConfigurationError`."""
     found = []
-    for part in [address.strip() for address in text.split(",") if address.strip()] or [""]:
+    parts = [address.strip() for address in text.split(",") if address.strip()]
+    for part in parts or [""]:  # An empty list is refused like an empty address.
         match = _ADDRESS.fullmatch(part)
         if match is None or not 0 < int(match[3]) < 65_536:
             raise InvalidConfigurationError(
                 f"invalid broker address {quotable(part)!r}; {option} and {BOOTSTRAP} take a"
                 " comma-separated list of host:port"
             )
-        found.append((match[1] or match[2], int(match[3])))
+        ipv6_host, other_host, port = match.groups()
+        found.append((ipv6_host or other_host, int(port)))
     return tuple(found)
 
 
@@ -154,7 +158,7 @@ def _property(text: str) -> tuple[str, str]:
     return key, value
 
 
-def _named_once(properties: Mapping[str, str]) -> dict[str, str]:
+def _with_java_names(properties: Mapping[str, str]) -> dict[str, str]:
     """Renames properties to their Java names, so that both names of a property override each other."""
     for key in properties:
         kafka_security.check_spelling(key)

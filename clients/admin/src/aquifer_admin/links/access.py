@@ -27,8 +27,9 @@ async def compare_acls(
 ) -> list[Mismatch]:
     """Returns a mismatch for each ACL of the source that clients of `topics` lack at the target.
 
-    The link has until the target's timeout to copy the missing ACLs. The fences of the `fenced`
-    topics are ignored. There are no mismatches if either cluster has no authorizer.
+    The link may still be copying ACLs, so the comparison is repeated for up to the target's
+    timeout. The fences of the `fenced` topics are ignored. There are no mismatches if either
+    cluster has no authorizer.
     """
     try:
         wanted = sorted(set(await read_acls(source)).difference(map(fence_of, fenced)))
@@ -61,33 +62,35 @@ async def compare_acls(
 async def compare_quotas(source: KafkaCluster, target: KafkaCluster) -> list[Mismatch]:
     """Returns a mismatch for each quota of the source that the target lacks or sets differently.
 
-    A copied quota has the source's value rounded up. The link has until the target's timeout to
-    copy the quotas.
+    A copied quota has the source's value rounded up. The link may still be copying quotas, so the
+    comparison is repeated for up to the target's timeout.
     """
 
     async def differing() -> list[Mismatch]:
         side_being_read = "at the source"
         try:
-            source_quotas, side_being_read = await read_quotas(source), "here"
+            source_quotas = await read_quotas(source)
+            side_being_read = "here"
             target_values = {_key(quota): quota.value for quota in await read_quotas(target)}
         except AquiferError as error:
             return [_unreadable("quotas", side_being_read, error)]
-        return [
-            Mismatch(
-                subject=", ".join(
-                    f"{kind} {name or 'default'}" for kind, name in quota.entity.items()
-                ),
-                difference=(
-                    f"{quota.key} is {f'{target_values[key]:g}' if key in target_values else 'not set'} here, and "
-                    f"{quota.value:g} at the source"
-                ),
-            )
-            for quota in source_quotas
-            if _can_be_copied(quota)
-            and target_values.get(key := _key(quota)) != math.ceil(quota.value)
-        ]
+        mismatches = []
+        for quota in filter(_can_be_copied, source_quotas):
+            target_value = target_values.get(_key(quota))
+            if target_value != math.ceil(quota.value):
+                mismatches.append(_quota_mismatch(quota, target_value))
+        return mismatches
 
     return await _compare_until_copied(differing, target.timeout_s)
+
+
+def _quota_mismatch(source_quota: Quota, target_value: float | None) -> Mismatch:
+    entities = (f"{kind} {name or 'default'}" for kind, name in source_quota.entity.items())
+    target_text = "not set" if target_value is None else f"{target_value:g}"
+    return Mismatch(
+        subject=", ".join(entities),
+        difference=f"{source_quota.key} is {target_text} here, and {source_quota.value:g} at the source",
+    )
 
 
 async def _compare_until_copied(
@@ -111,8 +114,8 @@ async def _compare_until_copied(
 def _is_lacking(acl: Acl, present: Collection[Acl], topics: Collection[str]) -> bool:
     """Whether clients of `topics` need an ACL of the source that the target does not have.
 
-    `present` holds the target's ACLs. A prefixed or wildcard topic ACL is not lacking if the target
-    has a literal ACL in its place for each of the `topics` that it covers.
+    `present` holds the target's ACLs. The target may replace a prefixed or wildcard topic ACL with
+    literal ACLs. That is enough if each of the `topics` that the source's ACL covers has one.
     """
     if acl in present:
         return False
@@ -122,11 +125,11 @@ def _is_lacking(acl: Acl, present: Collection[Acl], topics: Collection[str]) -> 
         return False
     if acl.resource_type != ResourceType.TOPIC:
         return True
-    covered_topics = (
-        (name for name in topics if covers(acl, name))
-        if (topic := topic_of(acl)) is None
-        else {topic}.intersection(topics)
-    )
+    only_topic = topic_of(acl)  # None for a prefixed or wildcard ACL.
+    if only_topic is None:
+        covered_topics = {name for name in topics if covers(acl, name)}
+    else:
+        covered_topics = {only_topic}.intersection(topics)
     return any(
         acl._replace(resource_name=name, pattern_type=PatternType.LITERAL.value) not in present
         for name in covered_topics

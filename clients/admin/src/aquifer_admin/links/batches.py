@@ -72,12 +72,15 @@ def keep_to_quotas(cluster: KafkaCluster) -> None:
         async with broker_locks.hold(address):
             for _ in range(_MAX_THROTTLED):
                 response = await ask(address, request, **fields)
-                if not (throttle := getattr(response, "throttle_time", None)):
+                throttle = getattr(response, "throttle_time", None)
+                if not throttle:
                     break
                 await asyncio.sleep(throttle.total_seconds())
-                if request != "fetch" or any(
+                # A broker answers a throttled fetch without records, so only that is repeated.
+                is_empty_fetch = request == "fetch" and not any(
                     row.records for topic in response.responses for row in topic.partitions
-                ):
+                )
+                if not is_empty_fetch:
                     break
             return response
 
@@ -103,7 +106,8 @@ class Cursor:
     ) -> None:
         self._is_compacted = is_compacted
         self._pace = pace or Pace()
-        self._wait_s, self._max_timestamp_ms = _FIRST_WAIT_S, -1
+        self._wait_s = _FIRST_WAIT_S  # A fetch's maximum wait. It doubles after an empty fetch.
+        self._max_timestamp_ms = -1
         self._cluster = cluster
         self._topic_id = topic.topic_id
         self._key = (topic.name, number)
@@ -156,8 +160,9 @@ class Cursor:
     async def _is_rest_compacted_away(self, fetched: Any) -> bool:
         """Whether compaction has removed every record in the unread part of the range.
 
-        An empty fetch does not prove that, so two ListOffsets searches by time, which take another
-        path through the broker, must also find no record there.
+        An empty fetch is no proof. ListOffsets takes another path through the broker, so it is
+        asked for two records: the first that is newer than all fetched records, and the one with
+        the log's highest timestamp. Neither may be in the unread part.
         """
         if not self._is_compacted or fetched.last_stable_offset < self._end:
             return False
@@ -174,12 +179,14 @@ class Cursor:
         `OFFSET_OUT_OF_RANGE` is left in the response for the caller to handle. Returns an empty
         result if no broker has served the fetch.
         """
-        (name, number), row = self._key, await self._fetch_at(leader)
+        name, number = self._key
+        row = await self._fetch_at(leader)
         if row and not row.records and row.preferred_read_replica >= 0:
             replica = self._cluster.brokers.get(row.preferred_read_replica)
             row = await self._fetch_at(replica) if replica else None
         if row and row.error_code and row.error_code != KafkaError.OFFSET_OUT_OF_RANGE:
             return {self._key: refusal(f"{name}-{number}", row.error_code)}
+        # A response that has no records and names yet another replica has not served the fetch.
         is_served = row and (row.records or row.preferred_read_replica < 0)
         return {self._key: row} if is_served else {}
 
@@ -216,15 +223,15 @@ class Cursor:
         )
         aborted_producers: set[int] = set()
         for batch in iter_batches(fetched.records or b""):
+            # A producer's batches are aborted from the first offset of its aborted transaction up
+            # to its next control batch.
             while upcoming_aborts and upcoming_aborts[-1][0] <= batch.last_offset:
-                aborted_producers.add(upcoming_aborts.pop()[1])
+                _first_offset, producer_id = upcoming_aborts.pop()
+                aborted_producers.add(producer_id)
             if batch.is_control:
                 aborted_producers.discard(batch.producer_id)
-            if (
-                batch.record_count
-                and batch.base_offset < self._end
-                and batch.last_offset >= self._offset
-            ):
+            is_in_range = batch.base_offset < self._end and batch.last_offset >= self._offset
+            if batch.record_count and is_in_range:
                 validate_crc(batch)
                 is_aborted = batch.is_transactional and batch.producer_id in aborted_producers
                 self._batches.append(Batch(batch, is_aborted))

@@ -84,9 +84,8 @@ class GroupComparison:
         Groups that are unreadable or that the link leaves out are noted as not compared. `pattern`
         is the link's `--groups` pattern.
         """
-        for group_id, offsets in (
-            await self._offsets(source, await list_group_ids(source))
-        ).items():
+        offsets_by_group = await self._offsets(source, await list_group_ids(source))
+        for group_id, offsets in offsets_by_group.items():
             if not self._is_linked_group(group_id):
                 if isinstance(offsets, dict) and offsets:
                     text = "it has offsets at the source, and --groups leaves it out"
@@ -113,13 +112,15 @@ class GroupComparison:
         deadline_s = loop.time() + target.timeout_s
         found: dict[str, Mismatch | None] = {}
         while pending:
-            at_target, at_source = (
-                await read_groups(target, pending),
-                await read_offsets(source, pending),
-            )
+            at_target = await read_groups(target, pending)
+            at_source = await read_offsets(source, pending)
             for group_id in pending:
                 found[group_id] = self._mismatch(group_id, at_source[group_id], at_target[group_id])
-            pending = [key for key in pending if (row := found[key]) and not row.is_expected]
+            pending = [
+                group_id
+                for group_id, mismatch in found.items()
+                if mismatch and not mismatch.is_expected
+            ]
             if not pending or loop.time() >= deadline_s:
                 break
             await asyncio.sleep(_POLL_S)
@@ -132,8 +133,9 @@ class GroupComparison:
     ) -> list[Mismatch]:
         """Returns a mismatch for each group with a copied offset that the source does not have.
 
-        The link has until the source's timeout to remove such offsets. `read_copied` lists the
-        group and partition of every offset that the link has stored.
+        The link may be about to remove such offsets, so the search is repeated for up to the
+        source's timeout. `read_copied` lists the group and partition of every offset that the link
+        has stored.
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + source.timeout_s
@@ -141,12 +143,11 @@ class GroupComparison:
             suspects = [
                 (group_id, key)
                 for group_id, key in await read_copied()
-                if key[0] in self._topics
-                and self._is_linked_group(group_id)
-                and key not in self._source_offsets.get(group_id, ())
+                if self._was_missing_at_source(group_id, key)
             ]
-            group_ids, stale = sorted({group_id for group_id, _ in suspects}), {}
-            at_source = await self._offsets(source, group_ids)
+            # A group may have committed at the source since `read_source`, so it is read again.
+            at_source = await self._offsets(source, sorted({group_id for group_id, _ in suspects}))
+            stale: dict[str, str] = {}  # Group id -> the difference.
             for group_id, key in suspects:
                 if isinstance(offsets := at_source[group_id], AquiferError):
                     stale[group_id] = f"it cannot be read at the source: {offsets.message}"
@@ -159,6 +160,12 @@ class GroupComparison:
                     Mismatch(subject=group_id, difference=text) for group_id, text in stale.items()
                 ]
             await asyncio.sleep(_POLL_S)
+
+    def _was_missing_at_source(self, group_id: str, key: PartitionKey) -> bool:
+        """Whether a group and a partition are both compared, and `read_source` found no offset."""
+        topic, _ = key
+        is_compared = topic in self._topics and self._is_linked_group(group_id)
+        return is_compared and key not in self._source_offsets.get(group_id, ())
 
     async def _offsets(
         self, source: KafkaCluster, ids: list[str]
@@ -182,42 +189,40 @@ class GroupComparison:
     ) -> Mismatch | None:
         """Returns how a group's offsets at the target differ from the source's, or None if they match.
 
-        Consumers at the source keep committing, so the target may have any offset between the one
-        that `read_source` saw and the latest one. An offset beyond both is an expected mismatch,
-        and is returned only if no partition is behind or has other commit metadata. Any mismatch of
-        a group with members at the target is also expected.
+        Consumers at the source keep committing. So the target matches if its offset lies between
+        the source's `earlier` offset, which `read_source` saw, and the source's `latest` offset.
+
+        The result describes the first partition that is behind or has other commit metadata. That
+        mismatch is expected only if the group has members at the target. If there is no such
+        partition, the result describes the first partition that is ahead, as an expected mismatch.
         """
         if not isinstance(at_target, Group | RemoteResourceNotFoundError):
             return Mismatch(
                 subject=group_id, difference=f"it cannot be read here: {at_target.message}"
             )
         absent = new_group(group_id)
-        target_group, source_group = (
-            group if isinstance(group, Group) else absent for group in (at_target, at_source)
-        )
-        ahead_of_source = None
+        target_group = at_target if isinstance(at_target, Group) else absent
+        source_group = at_source if isinstance(at_source, Group) else absent
+        ahead_of_source: Mismatch | None = None
         for key, earlier in sorted(self._source_offsets[group_id].items()):
-            offset, latest = (
-                target_group.offsets.get(key, -1),
-                source_group.offsets.get(key, earlier),
-            )
-            text = (
-                f"{key[0]}-{key[1]} has {f'offset {offset}' if offset >= 0 else 'no offset'} "
-                f"here, and {latest} at the source"
-            )
+            topic, number = key
+            offset = target_group.offsets.get(key, -1)
+            latest = source_group.offsets.get(key, earlier)
+            offset_text = f"offset {offset}" if offset >= 0 else "no offset"
+            text = f"{topic}-{number} has {offset_text} here, and {latest} at the source"
             commit_metadata = {
                 side.details[key].metadata
                 for side in (target_group, source_group)
                 if key in side.details
             }
             if offset == earlier == latest and len(commit_metadata) > 1:
-                text = f"{key[0]}-{key[1]} has other metadata here beside offset {offset}"
-            elif offset >= min(earlier, latest):
-                if offset > max(earlier, latest):
-                    ahead_of_source = ahead_of_source or Mismatch(
-                        subject=group_id, difference=text, is_expected=True
-                    )
+                text = f"{topic}-{number} has other metadata here beside offset {offset}"
+            elif offset > max(earlier, latest):
+                if ahead_of_source is None:
+                    ahead_of_source = Mismatch(subject=group_id, difference=text, is_expected=True)
                 continue
+            elif offset >= min(earlier, latest):
+                continue  # This partition matches.
             text += "; the group has members here" if target_group.is_active else ""
             return Mismatch(subject=group_id, difference=text, is_expected=target_group.is_active)
         return ahead_of_source
@@ -242,12 +247,12 @@ def _normalized(value: str) -> Decimal | set[str]:
 def _config_differences(source_rows: Sequence[Any], target_rows: Sequence[Any]) -> list[str]:
     """Returns a sentence for each config of a topic whose values differ between the clusters.
 
-    Only configs that a cluster sets on the topic itself count, and `STORAGE_CONFIGS` do not.
+    A config is compared only if a cluster sets it on the topic itself. `STORAGE_CONFIGS` are left
+    out, because a link does not copy them.
     """
-    original, copied = (
-        {row.name: row.value for row in side if row.value is not None}
-        for side in (source_rows, target_rows)
-    )
+    original = {row.name: row.value for row in source_rows if row.value is not None}
+    copied = {row.name: row.value for row in target_rows if row.value is not None}
+    # Some of the source's values need another form here to have the same effect.
     original |= equivalent_configs(original)
     set_on_topic = {
         row.name for row in (*source_rows, *target_rows) if row.config_source == _SET_ON_TOPIC

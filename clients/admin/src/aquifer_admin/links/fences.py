@@ -32,7 +32,8 @@ async def unfenced(source: KafkaCluster, topics: Sequence[str]) -> list[str]:
     """Returns the topics that have no fence yet.
 
     Raises:
-        InvalidRequestError: The source has no authorizer, or a fence would be the first ACL of a topic.
+        InvalidRequestError: The source has no authorizer, or a fence would be the first ACL of a
+            topic. Kafka can allow everyone to use a topic without ACLs, and a first ACL ends that.
     """
     try:
         acls = {acl for acl in await read_acls(source) if acl.resource_type == ResourceType.TOPIC}
@@ -43,7 +44,8 @@ async def unfenced(source: KafkaCluster, topics: Sequence[str]) -> list[str]:
         {acl.resource_name for acl in acls if acl.pattern_type == PatternType.PREFIXED}
     )
     for topic in topics:
-        if names.isdisjoint((topic, WILDCARD)) and not topic.startswith(prefixes):
+        has_acl = topic in names or WILDCARD in names or topic.startswith(prefixes)
+        if not has_acl:
             raise InvalidRequestError(
                 f"{topic!r} has no ACL at the source, so a fence could lock its readers out too; {_WITHOUT_FENCE}"
             )
@@ -71,14 +73,16 @@ async def await_everywhere(source: KafkaCluster, topics: Collection[str]) -> Non
         acls_by_broker = await in_parallel(
             read_acls(source, source.brokers[broker_id]) for broker_id in broker_ids
         )
-        return {
-            broker_id: None
-            if set(map(fence_of, topics)) <= set(acls)
-            else UnavailableError(
-                f"broker {broker_id} of the source does not have the fence; check it"
-            )
-            for broker_id, acls in zip(broker_ids, acls_by_broker, strict=True)
-        }
+        results: Results[int, None] = {}
+        for broker_id, acls in zip(broker_ids, acls_by_broker, strict=True):
+            if set(map(fence_of, topics)) <= set(acls):
+                results[broker_id] = None
+            else:
+                # This error makes `retrying` ask the broker again.
+                results[broker_id] = UnavailableError(
+                    f"broker {broker_id} of the source does not have the fence; check it"
+                )
+        return results
 
     await source.describe(())  # Refreshes `source.brokers`.
     whole(await source.retrying(source.brokers, check))
@@ -97,7 +101,7 @@ async def lift_all(metadata: Metadata, link: str, source: KafkaCluster) -> list[
     """Removes the fences that a link has recorded, and returns the topics that had one.
 
     Raises:
-        PreconditionError: A promotion is waiting.
+        PreconditionError: A promotion of the link is waiting, and may rely on the fences.
     """
     present = set(await read_acls(source))
     found = await read_link(metadata, link)

@@ -122,9 +122,9 @@ class Promoter:
     async def catch_up(self, for_s: float = 0) -> Result:
         """Waits until the copies have the records that the source has at the start of the wait.
 
-        It repeats that for `for_s` seconds, which keeps the copies close to the source, and
-        promotes nothing. It returns early if something blocks the copying, or if the topics are
-        already writable.
+        The wait is repeated until `for_s` seconds have passed, which keeps the copies close to the
+        source. Nothing is promoted. It returns early if something blocks the copying, or if the
+        topics are already writable (`done`).
         """
         until_s = self._now_s() + for_s
 
@@ -142,20 +142,24 @@ class Promoter:
     async def dry_run(self) -> Result:
         """Lets the copies catch up, and returns the checklist.
 
-        With `wait_s`, it waits up to that long for the checklist to become empty. Otherwise it
-        waits only while an item may clear by itself. Items about new records or group members count
-        as such for the first `_SETTLING_S`.
+        With `--wait`, it waits up to that long for the checklist to become empty. Otherwise it
+        waits only while an item may clear by itself. The source's clients may just have stopped, so
+        during the first `_SETTLING_S` it also waits for items about new records or group members.
         """
         settled_at_s = self._now_s() + _SETTLING_S
 
         def is_over(state: _State) -> bool:
+            if not state.HasField("review"):
+                return False
             items = state.review.items
+            if self._wait_s:
+                return not items
             may_clear_by_itself = any(
                 item.is_passing
                 or (item.kind in (Check.RECORDS, Check.MEMBERS) and self._now_s() < settled_at_s)
                 for item in items
             )
-            return state.HasField("review") and not (items if self._wait_s else may_clear_by_itself)
+            return not may_clear_by_itself
 
         return await self._review(is_over, self._wait_s)
 
@@ -189,9 +193,9 @@ class Promoter:
     ) -> Result:
         """Promotes the topics, and returns how far the promotion got.
 
-        Unless the topics are sealed, the request is withdrawn in the end, also after an error or a
-        cancellation. A cancellation is not raised: the result reports it if the topics are not
-        sealed.
+        The request is withdrawn in the end, also after an error or a cancellation. Topics that are
+        sealed by then stay sealed. A cancellation is not raised; if the topics are not sealed, the
+        result has `is_interrupted`.
 
         Args:
             force: Promotes whatever has been copied, even without the source.
@@ -199,7 +203,7 @@ class Promoter:
                 topics that are not promoted are lifted in the end.
             has_word: The operator has stated that the clients have stopped.
         """
-        name, promotion_id = self._status.name, uuid.uuid4().hex
+        promotion_id = uuid.uuid4().hex
         request = pb.Promotion(
             id=promotion_id,
             topics=self._topics,
@@ -207,8 +211,8 @@ class Promoter:
             accepted=self._accepted,
             expects_no_writes=has_word or bool(source),
         )
-        # This request only keeps other promotions out. Fences change only while it is active, so
-        # that no command lifts a fence on which another command relies.
+        # `holding` is a request that acts as a lock: it keeps other promotions out, and seals
+        # nothing. Fences change only under it, so that no command lifts another command's fence.
         holding = pb.Promotion(id=promotion_id, topics=self._topics, is_holding=True)
         self._state, is_interrupted = _State(), False
         failure: AquiferError | None = None
@@ -233,18 +237,47 @@ class Promoter:
             is_interrupted = True
         except AquiferError as error:
             failure = error
-        # `last` becomes the response to the closing request below, if that request succeeds.
-        last = polled_state = self._state
-        must_lift_fences = bool(fenced_topics) and len(polled_state.promoted) < len(self._topics)
+        polled_state = self._state
+        last = await self._end_promotion(request, holding, source, fenced_topics, failure)
+        if len(last.promoted) == len(self._topics):
+            return _final(polled_state if polled_state.done else last, is_forced=force)
+        if failure is not None:
+            raise extended(failure, "nothing was promoted") from failure
+        blockers = ["the command was interrupted"] if is_interrupted else polled_state.blockers
+        return replace(
+            _reviewed(polled_state), blockers=list(blockers), is_interrupted=is_interrupted
+        )
+
+    async def _end_promotion(
+        self,
+        request: pb.Promotion,
+        holding: pb.Promotion,
+        source: KafkaCluster | None,
+        fenced_topics: set[str],
+        failure: AquiferError | None,
+    ) -> _State:
+        """Ends a promotion's `request`, and lifts the fences of the topics that it has not sealed.
+
+        Returns the last response, whose `promoted` lists the topics that are sealed or writable.
+
+        Args:
+            holding: A request that keeps other promotions out and seals nothing. If fences must be
+                lifted, it replaces `request`, and is withdrawn afterwards.
+            failure: The error that ended the promotion, if any. If ending the request fails too,
+                `failure` is the cause that is reported.
+        """
+        last = self._state
+        has_unsealed_topics = len(last.promoted) < len(self._topics)
+        must_lift_fences = bool(fenced_topics) and has_unsealed_topics
         try:
             last = await self._metadata.promote_link(
-                name=name,
+                name=self._status.name,
                 promotion=holding if must_lift_fences else request,
                 withdraw=not must_lift_fences,
             )
         except AquiferError as error:
             # If all topics are sealed, the error is harmless: the request expires by itself.
-            if len(polled_state.promoted) < len(self._topics):
+            if has_unsealed_topics:
                 fence_warning = (
                     " and writes to the source may still be denied" if fenced_topics else ""
                 )
@@ -257,14 +290,7 @@ class Promoter:
                 await self._lift(source, fenced_topics - {topic.name for topic in last.promoted})
             finally:
                 await self._withdraw(holding)
-        if len(last.promoted) == len(self._topics):
-            return _final(polled_state if polled_state.done else last, is_forced=force)
-        if failure is not None:
-            raise extended(failure, "nothing was promoted") from failure
-        blockers = ["the command was interrupted"] if is_interrupted else polled_state.blockers
-        return replace(
-            _reviewed(polled_state), blockers=list(blockers), is_interrupted=is_interrupted
-        )
+        return last
 
     async def _fence(
         self, source: KafkaCluster, fenced_topics: set[str], holding: pb.Promotion
@@ -279,7 +305,8 @@ class Promoter:
             holding: The request that keeps other promotions out. It is renewed during the wait for
                 the bucket.
         """
-        name, unfenced = self._status.name, await fences.unfenced(source, self._topics)
+        name = self._status.name
+        unfenced = await fences.unfenced(source, self._topics)
         fenced_earlier = set((await read_link(self._metadata, name)).fenced).intersection(
             self._topics
         )
@@ -296,8 +323,8 @@ class Promoter:
         try:
             await create_acls(source, list(map(fence_of, unfenced)))
         except PermissionDeniedError:
-            # This login could not lift a fence either, so if no ACL was created, the record of
-            # the fences is removed here and the caller has nothing to lift.
+            # This login may not delete ACLs either, so the caller would fail to lift the fences. If
+            # no ACL was created, it is enough to remove their record from metadata.
             if await fences.unfenced(source, unfenced) == unfenced:
                 await self._metadata.record_fences(name=name, lifted=unfenced)
                 fenced_topics.clear()
@@ -356,10 +383,8 @@ class Promoter:
         fell. A `ConcurrentUpdateError` is retried within the limit, because the request of a killed
         command can still be active at first.
         """
-        deadline_s, lowest_lag = (
-            self._now_s() + (PATIENCE_S if wait_s is None else wait_s),
-            math.inf,
-        )
+        deadline_s = self._now_s() + (PATIENCE_S if wait_s is None else wait_s)
+        lowest_lag = math.inf
         while True:
             try:
                 state = self._state = await self._metadata.promote_link(
@@ -388,19 +413,24 @@ def _reviewed(state: _State) -> Result:
         return Result(outcome="unchanged", blockers=blockers, left_behind=None)
     items = items_from_pb(state.review.items)
     is_source_unreadable = any(item.kind == Check.LINK for item in items)
+    left_behind: Sequence[str] | None = list(state.review.left_behind)
+    if not left_behind:
+        # If the source cannot be read, it is unknown (None) whether it has more records.
+        left_behind = None if is_source_unreadable else ()
     return Result(
         outcome="unchanged",
         blockers=list(map(str, items)),
         checklist=items,
-        left_behind=list(state.review.left_behind) or (None if is_source_unreadable else ()),
+        left_behind=left_behind,
     )
 
 
 def _final(state: _State, *, is_forced: bool) -> Result:
     """Returns the result of a promotion that has sealed all its topics and cannot be undone.
 
-    For a forced promotion, `left_behind` is empty, because the topics' notes in the link's status
-    list those records.
+    `left_behind` names the records that only the source has. It is None, for unknown, until the
+    manager has reviewed the source after the promotion. For a forced promotion it is empty, because
+    the link's status lists those records.
     """
     left = _reviewed(state).left_behind if state.review.is_after_promotion else None
     return Result(

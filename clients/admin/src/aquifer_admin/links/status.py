@@ -140,22 +140,10 @@ async def read_copied_offsets(
 def link_status(found: pb.ListLinksResponse) -> LinkStatus:
     """Combines a link's definition with its manager's report.
 
-    The checklist is None unless the report covers every topic that is being copied. An empty
-    checklist also becomes None while the link is down.
+    A delay that the operator has set on the link takes precedence over the reported delay.
     """
     link, report = found.link, found.report
     findings = list(map(finding_from_pb, found.findings))
-    copying_ids = {topic.topic_id for topic in found.topics if not topic.sealed}
-    is_down = any(
-        (finding.code, finding.subject) == (FindingCode.LINK_DOWN, link.name)
-        for finding in findings
-    )
-    # Stored by 0.5.0: a report without a checklist, until a manager replaces it.
-    checklist_covers_all = (
-        report.has_checklist
-        and copying_ids
-        and copying_ids <= {row.topic_id for row in report.topics}
-    )
     return LinkStatus(
         name=link.name,
         source=",".join(address_text((row.host, row.port)) for row in link.bootstrap),
@@ -173,12 +161,33 @@ def link_status(found: pb.ListLinksResponse) -> LinkStatus:
         topics=sorted(_topics(found), key=lambda row: row.topic),
         findings=findings,
         shared_access=link.copies_shared_access,
-        checklist=items_from_pb(report.checklist)
-        if checklist_covers_all and (report.checklist or not is_down)
-        else None,
+        checklist=_checklist(found, findings),
         fenced=list(found.fenced),
         not_checked=list(report.not_checked),
     )
+
+
+def _checklist(found: pb.ListLinksResponse, findings: Sequence[Finding]) -> list[OpenItem] | None:
+    """Returns what holds up a promotion of a link's topics, or None if the report does not tell.
+
+    The report must cover every topic that is being copied, and there must be such a topic. An empty
+    checklist would say that the topics are ready, so it is not trusted while the link is down.
+    """
+    report = found.report
+    # Stored by 0.5.0: a report without a checklist, until a manager replaces it.
+    if not report.has_checklist:
+        return None
+    copying_ids = {topic.topic_id for topic in found.topics if not topic.sealed}
+    reported_ids = {row.topic_id for row in report.topics}
+    if not copying_ids or not copying_ids <= reported_ids:
+        return None
+    is_down = any(
+        (finding.code, finding.subject) == (FindingCode.LINK_DOWN, found.link.name)
+        for finding in findings
+    )
+    if is_down and not report.checklist:
+        return None
+    return items_from_pb(report.checklist)
 
 
 def withheld_of(snapshot: Snapshot, names: Iterable[str]) -> list[Finding]:
@@ -214,7 +223,10 @@ def _percent(row: pb.TopicProgress) -> int | None:
 
 
 def _topics(found: pb.ListLinksResponse) -> Iterator[TopicStatus]:
-    """Yields the status of a link's topics: those being copied, promoted ones, then refused ones."""
+    """Yields the status of a link's topics: those being copied, promoted ones, then refused ones.
+
+    A topic's lag is unknown while `seen_ms` is 0, which means that the source has not been read.
+    """
     reported = {row.topic_id: row for row in found.report.topics}
     unreported = pb.TopicProgress(blocker="the link has not read the source yet")
     copying = {topic.name: topic.topic_id for topic in found.topics if not topic.sealed}
@@ -234,11 +246,13 @@ def _topics(found: pb.ListLinksResponse) -> Iterator[TopicStatus]:
         row = reported.get(promoted.topic_id, unreported)
         if promoted.name not in copying:
             left_behind_note = f"only the source has {row.left_behind}" if row.left_behind else None
+            # While there is a problem, a lag of 0 may be out of date.
+            is_lag_known = row.seen_ms and (row.lag or not row.problem)
             yield TopicStatus(
                 topic=promoted.name,
                 state="promoting" if promoted.name in sealed else "promoted",
                 copied_offsets=promoted.copied_offsets,
-                lag=row.lag if row.seen_ms and (row.lag or not row.problem) else None,
+                lag=row.lag if is_lag_known else None,
                 behind_ms=None,
                 notes=[*promoted.losses, *filter(None, [row.problem, left_behind_note])],
             )

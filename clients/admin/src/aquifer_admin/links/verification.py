@@ -87,7 +87,8 @@ async def compare_topics(
             results.append(Comparison(topic=name, partition=None, difference=error.message))
             continue
         for _, partition in source_topic.partitions():
-            results.append(result := Comparison(topic=name, partition=partition))
+            result = Comparison(topic=name, partition=partition)
+            results.append(result)
             if partition in target_topic.leaders:
                 is_compacted = "compact" in policy
                 cursors = (
@@ -97,9 +98,11 @@ async def compare_topics(
                 pairs.append((result, _Pair(cursors, is_compacted=is_compacted)))
             else:
                 result.difference = "the copy lacks this partition"
-    advance, slots = progress("comparing partitions", len(pairs)), asyncio.Semaphore(_AT_ONCE)
+    advance = progress("comparing partitions", len(pairs))
+    slots = asyncio.Semaphore(_AT_ONCE)
 
     async def compare(result: Comparison, pair: _Pair) -> None:
+        """Fills in `result`. If the shared records match, the logs' bounds are compared too."""
         async with slots:
             try:
                 await pair.compare(result, last)
@@ -139,21 +142,22 @@ class _Pair:
         """
         source, copy = self._cursors
         copy_end, source_end = await copy.listed(LATEST), await source.listed(LATEST)
-        end, start = min(copy_end, source_end), -1  # -1 differs from every log start.
+        end = min(copy_end, source_end)
         result.end_offset, result.lag = end, source_end - end
+        previous_start = -1  # -1 differs from every log start.
         try:
             while True:
-                previous_start, start = (
-                    start,
-                    max(await copy.listed(EARLIEST), await source.listed(EARLIEST)),
-                )
-                result.start_offset = min(end, max(start, 0 if last is None else end - last))
+                start = max(await copy.listed(EARLIEST), await source.listed(EARLIEST))
+                wanted_start = 0 if last is None else end - last
+                result.start_offset = min(end, max(start, wanted_start))
                 try:
                     result.difference = await self._difference(range(result.start_offset, end))
                     return
                 except ExpiredError:
+                    # If the log start has not moved, another attempt would fail in the same way.
                     if start == previous_start:
                         raise
+                previous_start = start
         finally:
             self._latest = ({}, {})
 
@@ -173,9 +177,9 @@ class _Pair:
             return (
                 f"the copy starts at offset {copy_start}, and the source already at {source_start}"
             )
-        if (
-            deleted := range(source_start, min(copy_start, source_end))
-        ) and not result.topic.endswith(PURGED):
+        deleted = range(source_start, min(copy_start, source_end))
+        # Kafka Streams deletes the records of a repartition topic once it has read them.
+        if deleted and not result.topic.endswith(PURGED):
             return f"offsets {offsets_text(deleted)} are deleted here; if that is not wanted, see `aquifer trash list`"
         if is_copying and max(source_start, result.end_offset) < due:
             return f"offsets {offsets_text(range(result.end_offset, due))} have not arrived"
@@ -191,7 +195,8 @@ class _Pair:
         copy.seek(offsets)
         next_source, next_copy = await in_parallel([source.next(), copy.next()])
         while next_source or next_copy:
-            # Compaction keeps the bounds of a batch, so batches pair up by their base offsets.
+            # Compaction keeps the bounds of a batch, so batches pair up by their base offsets. Each
+            # pass takes the lowest base offset; a cluster without a batch there contributes None.
             base_offset = min(
                 batch.stored.base_offset for batch in (next_source, next_copy) if batch
             )
@@ -208,9 +213,9 @@ class _Pair:
     def _compare_batches(self, source_batch: Batch | None, copy_batch: Batch | None) -> str | None:
         """Describes the first difference between two batches with one base offset, or returns None.
 
-        A batch is None if its cluster has none at that offset. In a compacted partition a missing
-        record is no difference; the keys' latest offsets are noted in `_latest` for a later
-        comparison instead.
+        A batch is None if its cluster has none at that offset. In a compacted partition, a record
+        that only one cluster has is not a difference. There, this also updates `_latest`, which
+        `_key_difference` compares in the end.
         """
         if source_batch and copy_batch and source_batch.is_aborted != copy_batch.is_aborted:
             return f"the transaction at offset {source_batch.stored.base_offset} is aborted on only one side"
@@ -231,14 +236,12 @@ class _Pair:
                 return f"the records at offset {offset} differ"
             if not self._is_compacted and not (source_record and copy_record):
                 return f"only the {'source' if source_record else 'copy'} has offset {offset}"
-        for latest, batch, records in zip(
-            self._latest, (source_batch, copy_batch), (original, copied), strict=True
-        ):
-            if self._is_compacted and batch and _is_committed(batch):
-                for record in (record for record in records.values() if record.key is not None):
-                    latest.pop(key := _key(record), None)
-                    if record.value is not None:
-                        latest[key] = record.offset
+        if self._is_compacted:
+            source_latest, copy_latest = self._latest
+            if source_batch and _is_committed(source_batch):
+                _note_latest(source_latest, original)
+            if copy_batch and _is_committed(copy_batch):
+                _note_latest(copy_latest, copied)
         return None
 
     async def _key_difference(self) -> str | None:
@@ -260,19 +263,27 @@ class _Pair:
                     differing.difference_update(map(_key, self._records(batch)))
         if not differing:
             return None
-        offset, cursor_index = min(
-            (latest[key], cursor_index)
-            for key in differing
-            for cursor_index, latest in enumerate(self._latest)
-            if key in latest
-        )
-        return f"only at the {'copy' if cursor_index else 'source'} is offset {offset} the latest record of its key"
+        at_source = {source_latest[key] for key in differing if key in source_latest}
+        at_copy = {copy_latest[key] for key in differing if key in copy_latest}
+        offset = min(at_source | at_copy)
+        side = "source" if offset in at_source else "copy"
+        return f"only at the {side} is offset {offset} the latest record of its key"
 
     def _records(self, batch: Batch | None) -> Iterator[Record]:
         if batch is not None:
             yield from (
                 record for record in open_batch(batch.stored) if record.offset in self._offsets
             )
+
+
+def _note_latest(latest: dict[bytes, int], records: Mapping[int, Record]) -> None:
+    """Stores each record's offset in `latest` by key digest. A tombstone removes its key."""
+    for record in records.values():
+        if record.key is not None:
+            key = _key(record)
+            latest.pop(key, None)
+            if record.value is not None:
+                latest[key] = record.offset
 
 
 def _is_committed(batch: Batch) -> bool:

@@ -56,10 +56,12 @@ async def broker_node_addresses(metadata: Metadata, kafka: MetadataTopic) -> lis
     """
     cluster_id, addresses = await in_thread(kafka.describe_cluster)
     snapshot = await metadata.snapshot()
-    # The id alone is not enough: broker nodes can recover the cluster of an Apache Kafka.
+    # Broker nodes that have recovered an Apache Kafka cluster have its id, so an address must match
+    # too.
     endpoints = (endpoint for node in snapshot.brokers for endpoint in node.endpoints)
     known = {f"{endpoint.host}:{endpoint.port}" for endpoint in endpoints}
-    return [] if cluster_id != snapshot.cluster_id or known.isdisjoint(addresses) else addresses
+    is_broker_nodes = cluster_id == snapshot.cluster_id and not known.isdisjoint(addresses)
+    return addresses if is_broker_nodes else []
 
 
 async def import_segments(
@@ -86,11 +88,12 @@ async def import_segments(
     replayed = await _read(kafka, topic, progress)
     in_kafka = replayed.segments
     in_database = await service.known_segments(metadata, set(map(partition_key, in_kafka.values())))
+    # The listing omits segments that PostgreSQL has deleted. They are looked up and added, so that
+    # the import does not bring them back.
     unknown = [segment for key, segment in in_kafka.items() if key not in in_database]
     in_database |= await service.deleted_segments(metadata, unknown)
-    unsafe = safety.unsafe_to_import(
-        {key: segment for key, segment in in_kafka.items() if key not in in_database}, log_starts
-    )
+    new_segments = {key: segment for key, segment in in_kafka.items() if key not in in_database}
+    unsafe = safety.unsafe_to_import(new_segments, log_starts)
     existing = {(partition.topic_id, partition.partition) for partition in partitions}
     # A peak is the highest copied offset of a leader epoch. It must be imported even if its
     # segment is deleted. A segment's key is its topic id, partition and segment id.
@@ -98,11 +101,11 @@ async def import_segments(
         peak for peak in peaks_of_gone(in_kafka, replayed.finished) if peak.key[:2] in existing
     ]
     peaks_to_record = await service.higher_peaks(metadata, deleted_peaks)
-    planned = plan(
-        {key: in_kafka[key] for key in in_kafka if key not in unsafe}, in_database, peaks_to_record
-    )
+    safe_segments = {key: segment for key, segment in in_kafka.items() if key not in unsafe}
+    planned = plan(safe_segments, in_database, peaks_to_record)
     refused = await service.write_moves(metadata, planned, progress, storage) if write else {}
-    return Imported(moves=planned, refused=refused | {key[2]: text for key, text in unsafe.items()})
+    unsafe_by_id = {segment_id: reason for (_, _, segment_id), reason in unsafe.items()}
+    return Imported(moves=planned, refused=refused | unsafe_by_id)
 
 
 async def export_segments(
@@ -122,13 +125,13 @@ async def export_segments(
     if write:
         await in_thread(kafka.create, replication_factor)
     existing = await in_thread(kafka.user_partitions, topic)
-    # This is read before the segments, so that the segments of a topic whose copying is off are
-    # known to be complete.
+    # `is_copying` says for each tiered topic whether Kafka still copies segments to the bucket. It
+    # is read before the segments, so that a topic whose copying is off has no later segments.
     is_copying = await in_thread(kafka.tiered_topics, {partition.topic for partition in existing})
     in_database = await service.known_segments(metadata, existing)
     try:
         in_kafka = (await _read(kafka, topic, progress)).segments
-    except RemoteResourceNotFoundError:
+    except RemoteResourceNotFoundError:  # The metadata topic does not exist yet.
         in_kafka = {}
     only_in_kafka = [segment for key, segment in in_kafka.items() if key not in in_database]
     in_database |= await service.deleted_segments(metadata, only_in_kafka)
@@ -138,6 +141,8 @@ async def export_segments(
             record for moves in planned.values() for move in moves for record in move.records()
         ]
         await in_thread(kafka.write, records, progress("writing records", len(records)))
+    # A topic that is still copying is always unsafe. Any other tiered topic is unsafe if the
+    # segments leave a gap between its log start and the start of its local log.
     not_copying = [partition for partition in existing if is_copying.get(partition.topic) is False]
     local_starts = await safety.read_local_starts(kafka.properties, not_copying, kafka.timeout_s)
     log_starts = await in_thread(kafka.log_starts, not_copying)

@@ -25,7 +25,9 @@ class EpochHighestOffset:
 def peaks_of_gone(
     segments: Mapping[SegmentKey, Segment], finished: Collection[SegmentKey]
 ) -> list[EpochHighestOffset]:
-    """Returns the peaks that only a segment records which is deleted or being deleted.
+    """Returns the peaks that lie in a segment that is deleted or being deleted.
+
+    A peak is left out if a segment that is not deleted reaches the same offset in the same epoch.
 
     Args:
         segments: The last state of each segment, deleted ones included.

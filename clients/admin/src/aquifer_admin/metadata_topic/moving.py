@@ -117,7 +117,7 @@ def plan(
     for key, segment in sorted(wanted.items(), key=lambda item: item[1].start_offset):
         at_target = present.get(key)
         if at_target is None and segment.state == DELETED and key not in peaks:
-            continue
+            continue  # The target never had this deleted segment, and needs nothing from it.
         move = _move(segment, at_target, is_peak=key in peaks)
         planned.setdefault(partition_key(segment), []).append(move)
     return planned
@@ -139,8 +139,9 @@ def _move(segment: Segment, at_target: Segment | None, *, is_peak: bool) -> Move
     `segment` is the source's record, and `at_target` is None if the target has none.
     """
     target_state = at_target.state if at_target is not None else 0  # 0 precedes all states.
-    # A deletion can start without the copy having finished, so `FINISHED` is written for a deleted
-    # or deleting segment only if the target must learn its highest offset.
+    # The move writes each state after the target's, up to the source's. The exception is `FINISHED`
+    # for a deleted or deleting segment, whose copy may never have finished. It is written only for
+    # a peak, because that is how the target learns the epoch's highest offset.
     skipped = FINISHED if segment.state > FINISHED and not is_peak else None
     states = tuple(
         state

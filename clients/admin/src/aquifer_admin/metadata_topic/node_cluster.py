@@ -70,6 +70,7 @@ class ClusterMove:
                 "an import is unfinished; run `aquifer metadata import --apply --bootstrap-server HOST:PORT` first"
             )
         if topic is not None and state_of(topic) is not TopicState.EXPORTING:
+            # The cluster already uses the topic, so there is nothing to export.
             self._config.check_matches(topic)
         elif write:
             topic, counts = await self._export()
@@ -101,14 +102,13 @@ class ClusterMove:
                 return counts
             await set_state(self._metadata, topic, TopicState.ACTIVE, TopicState.IMPORTING)
             log.state = TopicState.IMPORTING
-            # The topic rejects all commands after the seal, so the second count is final.
+            # A seal command closes the topic to all later writes, so the second count is final.
             await log.broadcast(topic, record_pb.COMMAND_KIND_SEAL)
             counts = await self._count(log)
             for tip in counts:
                 await self._import_partition(log, topic, tip)
-        await set_state(
-            self._metadata, topic, TopicState.IMPORTING, TopicState.RETIRED, sum(counts.values())
-        )
+        checksum = sum(counts.values())
+        await set_state(self._metadata, topic, TopicState.IMPORTING, TopicState.RETIRED, checksum)
         return counts
 
     async def _export(self) -> tuple[TopicInfo, dict[TopicIdPartition, int]]:
@@ -123,6 +123,7 @@ class ClusterMove:
         await asyncio.sleep(STATE_CACHE_S)
         partitions = await self._partitions()
         async with CommandLog(self._metadata.channel, self._config, TopicState.EXPORTING) as log:
+            # Each partition of the topic starts with a header, whose absence would show data loss.
             await log.broadcast(topic, record_pb.COMMAND_KIND_HEADER)
             counts = {
                 tip: await self._export_partition(log, tip, partition.leader_epoch)
@@ -142,9 +143,12 @@ class ClusterMove:
             ConcurrentUpdateError: The topic then has another number of segments than PostgreSQL
                 had.
         """
-        summary, where = await self._summary(tip), convert.tip_to_pb(tip)
+        summary = await self._summary(tip)
+        where = convert.tip_to_pb(tip)
         pages = await self._metadata.list_remote_log_segments(topic_id_partition=where)
         segments = [segment for page in pages for segment in page.segments]
+        # Each record of the topic is a command, with or without a segment. There is one `restore`
+        # command per segment, and then one `offsets` command for the partition.
         restore = record_pb.MetadataCommand(
             kind=record_pb.COMMAND_KIND_RESTORE, reason="exported from PostgreSQL"
         )

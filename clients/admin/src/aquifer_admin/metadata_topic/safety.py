@@ -41,8 +41,10 @@ def unsafe_to_import(
     for key, segment in segments.items():
         if segment.state != FINISHED:
             continue
-        topic, _, number = where = partition_key(segment)
-        if (log_start := log_starts.get(where, 0)) is None:
+        where = partition_key(segment)
+        topic, number = where.topic, where.partition
+        log_start = log_starts.get(where, 0)
+        if log_start is None:
             refused[key] = f"{topic}-{number}: {_NO_LEADER}"
         elif segment.end_offset < log_start:
             refused[key] = (
@@ -109,7 +111,9 @@ async def read_local_starts(
 
 def _first_gap(segments: Sequence[Segment], log_start: int, local_start: int) -> range:
     """Returns the first range of tiered offsets that no segment holds, or an empty range."""
-    # Kafka would skip to a later segment even if the offsets before it were still local.
+    # The segments must cover the offsets below the local log. They must also cover the offsets
+    # below the last segment, because Kafka would skip a gap there even if its records were still
+    # local.
     end = max([local_start, *(segment.start_offset for segment in segments)])
     # The leader epoch, -1, is ignored because no lineage is given.
     held = [(-1, range(segment.start_offset, segment.end_offset + 1)) for segment in segments]

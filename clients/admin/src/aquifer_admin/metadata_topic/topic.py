@@ -178,12 +178,7 @@ class MetadataTopic:
         with self._translating_errors():
             admin = AdminClient(self._config)
             # One partition without a leader would fail the request for all.
-            with_leader = {
-                (name, number)
-                for name, topic in admin.list_topics(timeout=self.timeout_s).topics.items()
-                for number, partition in topic.partitions.items()
-                if partition.leader >= 0
-            }
+            with_leader = self._partitions_with_leader(admin)
             keys = {(key.topic, key.partition): key for key in partitions}
             earliest = OffsetSpec.earliest()  # type: ignore[no-untyped-call]
             requests = {TopicPartition(*key): earliest for key in keys.keys() & with_leader}
@@ -194,6 +189,14 @@ class MetadataTopic:
                 if future.exception(2 * self.timeout_s) is None:
                     starts[keys[partition.topic, partition.partition]] = future.result().offset
         return starts
+
+    def _partitions_with_leader(self, admin: AdminClient) -> set[tuple[str, int]]:
+        return {
+            (name, number)
+            for name, topic in admin.list_topics(timeout=self.timeout_s).topics.items()
+            for number, partition in topic.partitions.items()
+            if partition.leader >= 0
+        }
 
     def _translating_errors(self) -> AbstractContextManager[None]:
         if tokens := self._config.get("oauth_cb"):

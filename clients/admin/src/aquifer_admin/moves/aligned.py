@@ -21,26 +21,29 @@ from aquifer_admin.moves.shares import Shares
 def place_aligned(drafts: Sequence[Draft], usable: Sequence[BrokerInfo]) -> None:
     """Assigns a leader and its team to each open draft, in place, and closes the draft.
 
-    There must be enough `usable` brokers for every draft. A draft that already has the right leader
-    and team keeps its order of replicas.
+    A closed draft is one that later planning may not change. There must be enough `usable` brokers
+    for every draft. A draft that already has the right leader and team keeps its order of replicas.
     """
     ring = rack_alternated(usable)
     _choose_leaders(drafts, {broker.broker_id for broker in ring})
+    # A leader has one team for each replication factor, so the key is (leader, factor).
     by_leader: defaultdict[tuple[int, int], list[Draft]] = defaultdict(list)
     for draft in drafts:
         by_leader[draft.replicas[0], draft.factor].append(draft)
     for (leader, factor), leader_drafts in by_leader.items():
-        if not any(draft.is_open for draft in leader_drafts):
+        open_drafts = [draft for draft in leader_drafts if draft.is_open]
+        if not open_drafts:
             continue
-        team = _team(ring, leader, factor, [draft for draft in leader_drafts if not draft.is_open])
+        closed_drafts = [draft for draft in leader_drafts if not draft.is_open]
+        team = _team(ring, leader, factor, closed_drafts)
         followers = sorted(team - {leader})
-        for index, draft in enumerate(draft for draft in leader_drafts if draft.is_open):
+        for index, draft in enumerate(open_drafts):
             # The order varies, so that the followers share the partitions of a failed leader.
             shift = index % max(1, len(followers))
             is_aligned = draft.before[0] == leader and set(draft.before) == team
             rotated = (leader, *followers[shift:], *followers[:shift])
             draft.replicas = list(draft.before if is_aligned else rotated)
-            draft.is_forced = draft.is_balanced = False
+            draft.is_forced = draft.is_balanced = False  # This closes the draft.
 
 
 def _choose_leaders(drafts: Sequence[Draft], usable: set[int]) -> None:
@@ -76,9 +79,11 @@ def _team(
     returns the replicas that a new topic would get.
     """
     racks = {broker.broker_id: broker.rack for broker in ring}
-    of_new_topics = frozenset(fixed_replicas(ring, list(racks).index(leader), 0, factor))
+    leader_position = list(racks).index(leader)
+    of_new_topics = frozenset(fixed_replicas(ring, leader_position, round_=0, factor=factor))
 
     def spread(team: frozenset[int]) -> list[int]:
+        """Returns the team's numbers of brokers per rack: [1, 2] for three brokers in two racks."""
         return sorted(Counter(racks[broker_id] for broker_id in team).values())
 
     for team, _ in Counter(frozenset(draft.replicas) for draft in staying).most_common():

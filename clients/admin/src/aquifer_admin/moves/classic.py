@@ -77,10 +77,13 @@ class _Replicas(Shares):
             self.add(draft, added)
 
     def spread_over_racks(self, draft: Draft) -> None:
-        """Moves a draft's replicas out of racks that hold several, as long as that evens the racks."""
-        while max((per_rack := self._per_rack(draft)).values()) > 1:
-            if all(broker_id in draft.replicas for broker_id in self._usable):
+        """Spreads a draft's replicas more evenly over racks, by moving one replica at a time."""
+        while True:
+            per_rack = self._per_rack(draft)
+            if max(per_rack.values()) <= 1:
                 return
+            if all(broker_id in draft.replicas for broker_id in self._usable):
+                return  # No broker is left to take a replica.
             giver, taker = self._least_needed(draft), self._best_addition(draft)
             # With a difference of 1, the move would only swap the two racks' counts.
             if per_rack[self._racks[giver]] - per_rack[self._racks[taker]] < 2:
@@ -93,14 +96,16 @@ class _Replicas(Shares):
         return self._keeps_spread(draft, self._racks[giver], self._racks[taker])
 
     def candidates(self, drafts: Iterable[Draft], giver: int) -> Container[int]:
-        """Returns the brokers in the racks to which one of the drafts could move `giver`'s replica."""
+        """Returns the brokers that could take a replica from `giver`, judged only by their racks.
+
+        A rack qualifies if at least one of the drafts would keep its rack spread after the move.
+        """
         source_rack, giver_drafts = self._racks[giver], list(drafts)
-        return {
-            broker_id
-            for target_rack, brokers in self._in_rack.items()
-            if any(self._keeps_spread(draft, source_rack, target_rack) for draft in giver_drafts)
-            for broker_id in brokers
-        }
+        takers: set[int] = set()
+        for target_rack, brokers in self._in_rack.items():
+            if any(self._keeps_spread(draft, source_rack, target_rack) for draft in giver_drafts):
+                takers.update(brokers)
+        return takers
 
     def is_free(self, draft: Draft, giver: int, taker: int) -> bool:
         return giver not in draft.before or taker in draft.info.isr

@@ -103,9 +103,11 @@ async def await_moves(
                 move for move in await read_moves(session, snapshot) if move.name in awaited
             ]
             on_progress(unfinished)
-            if unfinished and _has_advanced(previous, unfinished):
+            if not unfinished:
+                return []
+            if _has_advanced(previous, unfinished):
                 advanced_at_s = now_s()
-            elif not unfinished or now_s() - advanced_at_s > _PATIENCE_S:
+            elif now_s() - advanced_at_s > _PATIENCE_S:
                 return [
                     replace(move, blocked_by=move.blocked_by or _STALLED) for move in unfinished
                 ]
@@ -118,13 +120,16 @@ def _has_advanced(previous: Sequence[MoveInProgress], unfinished: Sequence[MoveI
 
     A move whose size is unknown counts as advancing, unless it is blocked.
     """
+    if len(unfinished) < len(previous):
+        return True
     earlier = {move.name: move.remaining_bytes for move in previous}
-    sizes = (
-        (move.remaining_bytes, earlier.get(move.name)) for move in unfinished if not move.blocked_by
-    )
-    return len(unfinished) < len(previous) or any(
-        now is None or then is None or now < then for now, then in sizes
-    )
+    for move in unfinished:
+        if move.blocked_by:
+            continue
+        bytes_now, bytes_before = move.remaining_bytes, earlier.get(move.name)
+        if bytes_now is None or bytes_before is None or bytes_now < bytes_before:
+            return True
+    return False
 
 
 async def elect_preferred(metadata: Metadata, partitions: Sequence[TopicPartition]) -> int:

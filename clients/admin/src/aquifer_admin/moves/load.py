@@ -76,15 +76,19 @@ def broker_loads(snapshot: Snapshot, sizes: Mapping[Replica, int | None]) -> lis
 
     def load(broker: BrokerInfo) -> BrokerLoad:
         replicas = hosted[broker.broker_id]
-        drain_state: Literal["draining", "drained"] = "draining" if replicas else "drained"
+        state: Literal["up", "down", "draining", "drained"]
+        if not broker.alive:
+            state = "down"
+        elif broker.broker_id in drained:
+            state = "draining" if replicas else "drained"
+        else:
+            state = "up"
         addresses = (f"{endpoint.host}:{endpoint.port}" for endpoint in broker.endpoints)
         return BrokerLoad(
             broker_id=broker.broker_id,
             rack=broker.rack or None,
             address=next(addresses, None),
-            state=(drain_state if broker.broker_id in drained else "up")
-            if broker.alive
-            else "down",
+            state=state,
             stateless=broker.is_stateless,
             replicas=len(replicas),
             leaders=leaders[broker.broker_id],

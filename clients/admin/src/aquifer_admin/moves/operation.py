@@ -80,14 +80,18 @@ async def carry_out(session: Session, proposal: Proposal, watcher: Watcher | Non
             return Outcome(applied=True, moving=moving, errors=errors + refusals)
         with watcher(moving) as on_progress:
             moving = await execution.await_moves(session, proposal.targets, on_progress)
-    if moving:
+    if moving:  # The wait has given up on these moves.
         errors.append(
             f"{named(moving)} cannot move: {moving[0].blocked_by}. The moves continue once that is"
             " repaired; or drain the broker, or undo them with `aquifer rebalance --cancel --apply`"
         )
     elected = await execution.elect_preferred(metadata, proposal.elections)
     await execution.lift_unused_throttle(metadata)
-    errors += refusals or _overruled_errors(await metadata.snapshot(), proposal)
+    if refusals:
+        errors += refusals
+    else:
+        # All moves were accepted, so a partition with other replicas was changed by another client.
+        errors += _overruled_errors(await metadata.snapshot(), proposal)
     return Outcome(applied=True, moving=moving, elected=elected, errors=errors)
 
 
@@ -111,27 +115,24 @@ def _leaderless_errors(proposal: Proposal) -> list[str]:
     """Returns an error message if partitions must move but have no leader; else an empty list."""
     if not (leaderless := proposal.plan.leaderless):
         return []
-    return [
+    message = (
         f"{named(leaderless)} cannot move without a leader to copy from; start the brokers that"
         " `aquifer status` lists for them, then run this again"
-        + (
-            ". `aquifer trash empty TOPIC` gives up a deleted topic"
-            if any(IN_TRASH in name.topic for name in leaderless)
-            else ""
-        )
-    ]
+    )
+    if any(IN_TRASH in name.topic for name in leaderless):
+        message += ". `aquifer trash empty TOPIC` gives up a deleted topic"
+    return [message]
 
 
 def _overruled_errors(snapshot: Snapshot, proposal: Proposal) -> list[str]:
     """Returns an error if another client has cancelled or replaced a move meanwhile."""
-    changed = [
-        name
-        for topic_name, topic in hosted_topics(snapshot).items()
-        for partition in topic.partitions
-        if (name := TopicPartition(topic=topic_name, partition=partition.partition))
-        in proposal.targets
-        and (partition.target_replicas or partition.replicas) != proposal.targets[name]
-    ]
+    changed = []
+    for topic_name, topic in hosted_topics(snapshot).items():
+        for partition in topic.partitions:
+            name = TopicPartition(topic=topic_name, partition=partition.partition)
+            final_replicas = partition.target_replicas or partition.replicas
+            if name in proposal.targets and final_replicas != proposal.targets[name]:
+                changed.append(name)
     if not changed:
         return []
     return [f"{named(changed)}: the move was cancelled or replaced meanwhile; run this again"]

@@ -86,28 +86,14 @@ class Plan:
 def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal: Goal) -> Plan:
     """Plans the moves that reach a goal. Coordinated topics have no replicas and are left out.
 
-    Only running brokers with a disk get replicas. A broker that is held back (it has withdrawn
-    because clients may be unable to use it) gets replicas only if the other brokers are too few. A
-    partition that is moving, or has a replica on a stopped broker or a failed disk, changes only if
-    it must.
+    A partition that is moving, or has a replica on a stopped broker or a failed disk, changes only
+    if it must. Leader-based partitions are placed first, and then count as load for classic ones.
 
     Raises:
         InvalidRequestError: There are too few brokers, or the replication factor is not allowed.
     """
-    usable = [
-        broker for broker in brokers if _can_host(broker) and broker.broker_id not in goal.drained
-    ]
     topics = list(topics)
-    if any(broker.is_held_back for broker in usable):
-        factors = (
-            info.replication_factor
-            for topic in topics
-            if not is_coordinated(topic.configs)
-            for info in topic.partitions
-        )
-        not_held_back = [broker for broker in usable if not broker.is_held_back]
-        if len(not_held_back) >= max(goal.replication_factor or 1, *factors, 1):
-            usable = not_held_back
+    usable = _usable_brokers(brokers, topics, goal)
     usable_ids = {broker.broker_id for broker in usable}
     aligned: list[Draft] = []
     classic: list[Draft] = []
@@ -120,11 +106,13 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
         for info in topic.partitions:
             draft = _draft(topic.name, info, goal, usable_ids)
             if draft.is_forced and info.leader == NO_LEADER:
+                # New replicas would have no leader to copy from, so the partition stays as it is.
                 leaderless.append(TopicPartition(topic=topic.name, partition=info.partition))
                 draft.is_forced = False
             elif draft.is_forced:
                 draft.replicas = [kept for kept in draft.replicas if kept not in goal.drained]
-                if (available_brokers := len({*usable_ids, *draft.replicas})) < draft.factor:
+                available_brokers = len({*usable_ids, *draft.replicas})
+                if available_brokers < draft.factor:
                     lacking.setdefault(topic.name, _Lack(draft.factor, available_brokers))
             # The leader-based partitions of one leader share their followers, if brokers suffice.
             can_align = diskless_mode(topic.configs) is not None and draft.factor <= len(usable)
@@ -148,6 +136,27 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
     )
 
 
+def _usable_brokers(
+    brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal: Goal
+) -> list[BrokerInfo]:
+    """Returns the brokers that may get replicas: running ones with a disk that are not drained.
+
+    A broker is held back if it has withdrawn because clients may be unable to use it. Such brokers
+    are included only if the other brokers are too few for the highest replication factor.
+    """
+    usable = [
+        broker for broker in brokers if _can_host(broker) and broker.broker_id not in goal.drained
+    ]
+    not_held_back = [broker for broker in usable if not broker.is_held_back]
+    if len(not_held_back) == len(usable):
+        return usable
+    factors = [goal.replication_factor or 1]
+    for topic in topics:
+        if not is_coordinated(topic.configs):
+            factors.extend(info.replication_factor for info in topic.partitions)
+    return not_held_back if len(not_held_back) >= max(factors) else usable
+
+
 def _can_host(broker: BrokerInfo) -> bool:
     return broker.alive and not broker.is_stateless
 
@@ -156,7 +165,8 @@ def _draft(topic: str, info: PartitionInfo, goal: Goal, usable: Collection[int])
     """Returns a partition's initial draft, with its replicas and whether they must or may change."""
     replicas = info.target_replicas or info.replicas
     is_covered = goal.covers(topic)
-    factor = (goal.replication_factor if is_covered else None) or len(replicas)
+    factor = goal.replication_factor if is_covered and goal.replication_factor else len(replicas)
+    must_change = factor != len(replicas) or not goal.drained.isdisjoint(replicas)
     is_healthy_and_idle = (
         info.leader != NO_LEADER
         and not info.target_replicas
@@ -168,7 +178,7 @@ def _draft(topic: str, info: PartitionInfo, goal: Goal, usable: Collection[int])
         info=info,
         replicas=list(replicas),
         factor=factor,
-        is_forced=is_covered and (factor != len(replicas) or not goal.drained.isdisjoint(replicas)),
+        is_forced=is_covered and must_change,
         is_balanced=is_covered and goal.balance and is_healthy_and_idle,
     )
 

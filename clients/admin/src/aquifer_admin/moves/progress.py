@@ -87,20 +87,21 @@ def _obstacle(name: str, partition: PartitionInfo, behind: list[int], live: set[
     """Returns why a move cannot finish, or None if it can.
 
     `behind` holds the target replicas that are out of sync, and `live` the running brokers. A new
-    replica that is down or offline always blocks the move. A replica that stays blocks it only if
-    the target could not otherwise have as many in-sync replicas as required.
+    replica that is down or offline always blocks the move. An original replica that is down or
+    offline blocks the move only if too few other target replicas can be in sync.
     """
     if partition.leader < 0:
         return "the partition has no leader"
     usable = live.difference(partition.offline_replicas)
     stuck = [broker_id for broker_id in behind if broker_id not in usable]
     in_sync_before = sum(broker_id in partition.isr for broker_id in partition.original_replicas)
-    required_in_sync = min(len(partition.target_replicas), in_sync_before)
+    # The move must not shrink the ISR, unless the target has fewer replicas than are in sync.
+    required_in_sync = max(1, min(len(partition.target_replicas), in_sync_before))
     possible_in_sync = len(partition.target_replicas) - len(stuck)
     for broker_id in stuck:
-        if broker_id not in partition.original_replicas or possible_in_sync < max(
-            1, required_in_sync
-        ):
+        is_new_replica = broker_id not in partition.original_replicas
+        if is_new_replica or possible_in_sync < required_in_sync:
+            # A stuck replica on a running broker is offline.
             if broker_id in live and IN_TRASH in name:
                 return (
                     f"broker {broker_id} has no room for a deleted topic; free its disk, or see "

@@ -7,7 +7,7 @@ A deleted topic in the trash is hidden, and brokers still host it. In a plan, it
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import (
@@ -120,45 +120,61 @@ async def propose(
         InvalidRequestError: The goal cannot be reached.
     """
     brokers = [broker for broker in snapshot.brokers if not broker.is_stateless]
-    # A topic in the trash is moved only if it would lose a replica with a drained broker.
-    topics = [
-        replace(topic, name=name) if topic.is_hidden else topic
-        for name, topic in hosted_topics(snapshot).items()
-        if not topic.is_hidden
-        or any(goal.drained.intersection(info.replicas) for info in topic.partitions)
-    ]
+    topics = _topics_to_plan(snapshot, goal)
     plan = plan_moves(brokers, topics, goal)
     crowded = (
         await crowded_brokers(session, brokers, IN_TRASH) if _brokers_getting_trash(plan) else []
     )
     if _brokers_getting_trash(plan).intersection(crowded):
+        # If the other brokers are too few, the first plan stands, and `_warnings` reports the risk.
         with suppress(InvalidRequestError):
             plan = _plan_sparing_crowded(crowded, brokers, topics, goal)
     _check_remote_storage(brokers, topics, plan)
     partitions = _replicated_partitions(topics)
+    # The targets are those of the moves in progress that serve the goal, and of the new moves.
     targets = {
         name: info.target_replicas
         for name, info in partitions.items()
         if info.target_replicas and goal.covers(name.topic) and _serves(info, goal)
     }
     targets |= {move.name: move.target for move in plan.moves}
-    # In these partitions the preferred replica is in sync, but is not the leader.
     to_reelect = [
         name
         for name, info in partitions.items()
-        if goal.balance and goal.covers(name.topic) and info.leader != info.replicas[0] in info.isr
+        if goal.balance and goal.covers(name.topic) and _needs_preferred_election(info)
     ]
     is_moving = any(partition.target_replicas for partition in partitions.values())
-    throttle = throttle or (throttle_of(snapshot) if is_moving else None) or DEFAULT_THROTTLE
+    if not throttle and is_moving:
+        throttle = throttle_of(snapshot)
     return Proposal(
         plan=plan,
         moves=await _sized(session, snapshot, plan.moves),
         brokers=_broker_changes(brokers, [info.replicas for info in partitions.values()], plan),
         targets=targets,
         elections=list(dict.fromkeys([*targets, *to_reelect])),
-        throttle=throttle,
+        throttle=throttle or DEFAULT_THROTTLE,
         warnings=list(_warnings(brokers, goal, plan, crowded)),
     )
+
+
+def _topics_to_plan(snapshot: Snapshot, goal: Goal) -> list[TopicInfo]:
+    """Returns all live topics, and the topics in the trash that have a replica on a drained broker.
+
+    A topic in the trash is returned under its name in a plan, which contains `IN_TRASH`.
+    """
+    topics = []
+    for name, topic in hosted_topics(snapshot).items():
+        if not topic.is_hidden:
+            topics.append(topic)
+        elif any(goal.drained.intersection(info.replicas) for info in topic.partitions):
+            topics.append(replace(topic, name=name))
+    return topics
+
+
+def _needs_preferred_election(info: PartitionInfo) -> bool:
+    """Whether a partition's preferred replica is in sync, but is not the leader."""
+    preferred = info.replicas[0]
+    return info.leader != preferred and preferred in info.isr
 
 
 def _brokers_getting_trash(plan: Plan) -> set[int]:
@@ -176,7 +192,11 @@ def _plan_sparing_crowded(
     roomy = [broker for broker in brokers if broker.broker_id not in crowded]
     live = plan_moves(brokers, [each for each in topics if not each.is_hidden], goal)
     deleted = plan_moves(roomy, [each for each in topics if each.is_hidden], goal)
-    return Plan(**{e.name: getattr(live, e.name) + getattr(deleted, e.name) for e in fields(Plan)})
+    return Plan(
+        moves=live.moves + deleted.moves,
+        leaderless=live.leaderless + deleted.leaderless,
+        placement=live.placement + deleted.placement,
+    )
 
 
 def _check_remote_storage(brokers: list[BrokerInfo], topics: list[TopicInfo], plan: Plan) -> None:
@@ -189,12 +209,10 @@ def _check_remote_storage(brokers: list[BrokerInfo], topics: list[TopicInfo], pl
     with_remote_storage = {broker.broker_id for broker in brokers if broker.broker_log_address}
     tiered = {topic.name for topic in topics if is_true(topic.configs, REMOTE_STORAGE_ENABLE)}
     for move in plan.moves:
-        unable = sorted(set(move.copies) - with_remote_storage)
-        if (
-            unable
-            and move.topic in tiered
-            and not with_remote_storage.isdisjoint(move.info.replicas)
-        ):
+        if move.topic not in tiered or with_remote_storage.isdisjoint(move.info.replicas):
+            continue
+        # `move.copies` are the brokers that get a new replica.
+        if unable := sorted(set(move.copies) - with_remote_storage):
             raise InvalidRequestError(
                 f"topic {move.topic!r} has records in the bucket, which brokers {unable} cannot"
                 " read; restart them with remote.log.storage.enable=true, or drain them"
@@ -281,7 +299,7 @@ def _warnings(
             "broker to each rack that loses its last one."
         )
     for topic, least in goal.min_insync_replicas.items():
-        if goal.replication_factor == least > 1:
+        if least > 1 and goal.replication_factor == least:
             yield f"with min.insync.replicas={least}, {topic} refuses acks=all while any of its brokers is down."
 
 
@@ -295,9 +313,10 @@ def _in_fewer_racks(brokers: list[BrokerInfo], plan: Plan) -> list[TopicPartitio
     def spread(replicas: tuple[int, ...]) -> int:
         return len({racks.get(broker_id, "") for broker_id in replicas})
 
-    return [
-        move.name
-        for move in plan.moves
-        if spread(move.target)
-        < min(len(move.target), spread(move.info.original_replicas or move.info.replicas))
-    ]
+    narrowed = []
+    for move in plan.moves:
+        racks_before = spread(move.info.original_replicas or move.info.replicas)
+        # A target with two replicas, for example, cannot be in more than two racks.
+        if spread(move.target) < min(len(move.target), racks_before):
+            narrowed.append(move.name)
+    return narrowed

@@ -56,7 +56,7 @@ async def drain_brokers(
     """
     unhosted = await _await_hosting(session.metadata, broker_ids, _HOSTING_S if apply else 0)
     snapshot = await session.metadata.snapshot()
-    brokers = await _named(session, snapshot, broker_ids)
+    brokers = await _loads_of(session, snapshot, broker_ids)
     goal = Goal(drained=_with_disk(brokers) | drained_brokers(snapshot))
     proposal = await propose(session, snapshot, goal, throttle)
     if apply:
@@ -66,6 +66,7 @@ async def drain_brokers(
         loads = await read_broker_loads(session, await session.metadata.snapshot(), sizes=False)
         brokers = [load for load in loads if load.broker_id in broker_ids]
         if not (outcome.moving or outcome.errors):
+            # All moves have succeeded, so a replica that is left was added during the drain.
             outcome = replace(outcome, errors=list(_new_replica_errors(brokers)))
     else:
         outcome = await operation.preview(session, snapshot, proposal)
@@ -83,7 +84,7 @@ async def keep_brokers(
     `apply`.
     """
     snapshot = await session.metadata.snapshot()
-    kept = _with_disk(await _named(session, snapshot, broker_ids))
+    kept = _with_disk(await _loads_of(session, snapshot, broker_ids))
     marked = sorted(kept & drained_brokers(snapshot))
     if apply:
         for broker_id in marked:
@@ -91,7 +92,10 @@ async def keep_brokers(
     cancelled = await operation.cancel_moves(
         session,
         snapshot,
-        lambda move: bool(kept & {*move.original_replicas} - {*move.target_replicas}),
+        lambda move: any(
+            broker_id in move.original_replicas and broker_id not in move.target_replicas
+            for broker_id in kept
+        ),
         apply=apply,
     )
     return cancelled, marked
@@ -105,7 +109,7 @@ async def remove_broker(session: Session, broker_id: int) -> None:
         InvalidRequestError: it is stateless, has replicas or is running.
     """
     snapshot = await session.metadata.snapshot()
-    [broker] = await _named(session, snapshot, [broker_id])
+    [broker] = await _loads_of(session, snapshot, [broker_id])
     if broker.stateless:
         raise InvalidRequestError(f"broker {broker_id} is stateless; stopping it removes it")
     if broker.replicas:
@@ -115,9 +119,9 @@ async def remove_broker(session: Session, broker_id: int) -> None:
             if not is_coordinated(topic.configs)
             and any(broker_id in info.replicas for info in topic.partitions)
         ]
+        trash_note = f", also of {trashed[0]!r} in the trash" if trashed else ""
         raise InvalidRequestError(
-            f"broker {broker_id} still has {counted(broker.replicas, 'replica')}"
-            f"{f', also of {trashed[0]!r} in the trash' if trashed else ''};"
+            f"broker {broker_id} still has {counted(broker.replicas, 'replica')}{trash_note};"
             f" first run `aquifer brokers drain {broker_id} --apply`"
         )
     if broker.state != "down":
@@ -138,6 +142,7 @@ async def _await_hosting(
     now_s = asyncio.get_running_loop().time
     until_s = now_s() + patience_s
     while True:
+        # `saved_on` lists the brokers that have logs of the topic and do not host them yet.
         unhosted = {
             broker_id: topic.name
             for page in await metadata.list_trashed_topics()
@@ -159,7 +164,7 @@ def _unhosted_errors(unhosted: Mapping[int, str]) -> Iterator[str]:
         )
 
 
-async def _named(
+async def _loads_of(
     session: Session, snapshot: Snapshot, broker_ids: Sequence[int]
 ) -> list[BrokerLoad]:
     loads = await read_broker_loads(session, snapshot, sizes=False)

@@ -59,11 +59,12 @@ class Shares(ABC):
         return 1
 
     def add(self, draft: Draft, broker_id: int) -> None:
-        """Counts that a broker has the role in a draft, and offers an open draft for hand-overs."""
+        """Adds a draft to a broker's share. An open draft can then be chosen for a hand-over."""
         self._total[broker_id] += 1
         self._in_topic[draft.topic][broker_id] += 1
         if draft.is_open:
             self._open[broker_id].setdefault(draft.topic, {})[draft] = None
+            # A topic tolerates the smallest difference that any of its open drafts tolerates.
             gap = self.tolerated_gap(draft)
             self._tolerated[draft.topic] = min(gap, self._tolerated.get(draft.topic, gap))
             self._changed.add(draft.topic)
@@ -85,15 +86,17 @@ class Shares(ABC):
         self.add(draft, taker)
 
     def even_out(self) -> None:
-        """Evens out each topic, and then the totals as far as that makes no topic less even.
+        """Evens out the brokers' shares within each topic, and then their total shares.
 
-        The loop ends, because every hand-over lowers the sum of the squared shares of a topic, or
-        else that of the totals.
+        Evening out the totals makes no topic less even. A hand-over marks its topic as changed, so
+        both steps repeat until nothing moves. That point is reached, because each hand-over lowers
+        the sum of the squared shares, either in a topic or in total.
         """
         while self._changed:
             topics, self._changed = sorted(self._changed), set()
             for topic in topics:
                 counts, tolerated = self._in_topic[topic], self._tolerated[topic]
+                # Two shares cannot differ by more than the largest share.
                 if max(counts.values()) > tolerated:
                     self._level(counts, tolerated, self._pick_in(topic))
             self._level(self._total, 1, self._pick_anywhere())
@@ -101,9 +104,10 @@ class Shares(ABC):
     def _level(self, load: Counter[int], tolerated: int, pick: _Pick) -> None:
         """Hands roles over until the brokers' `load` differs by at most `tolerated`, where possible.
 
-        Each pass finds a chain of hand-overs from the most loaded broker to one whose load is lower
-        by more than `tolerated`. If there is no chain, the brokers that the search reached take no
-        further part. `pick` chooses the draft for each hand-over.
+        Each pass moves one role from the most loaded broker to a broker whose load is lower by more
+        than `tolerated`. That may take a chain of hand-overs: A gives one partition to B, and B
+        gives another to C. If no chain exists, the brokers that the search reached are stuck, and
+        later passes leave them out. `pick` chooses the draft for each hand-over.
         """
         unsettled = list(self._brokers)
         while unsettled:
@@ -121,9 +125,10 @@ class Shares(ABC):
     def _pick_in(self, topic: str) -> _Pick:
         """Returns a function that picks a draft of `topic` for a giver to hand to a taker, or None.
 
-        The function prefers free hand-overs, and never returns to a draft that it has ruled out for
-        a pair of brokers.
+        The function prefers free hand-overs. Once it has rejected a draft for a giver and a taker,
+        it does not try that draft for the same pair again.
         """
+        # (giver, taker) -> the drafts that have not been rejected for that pair.
         untried: dict[tuple[int, int], list[Draft]] = {}
 
         @cache
@@ -131,7 +136,8 @@ class Shares(ABC):
             return self.candidates(self._open[giver][topic], giver)
 
         def pick(giver: int, taker: int) -> Draft | None:
-            if not (giver_drafts := self._open[giver].get(topic)) or taker not in takers(giver):
+            giver_drafts = self._open[giver].get(topic)
+            if not giver_drafts or taker not in takers(giver):
                 return None
             if (giver, taker) not in untried:
                 # Free hand-overs sort last, and the list is tried from its end.
@@ -139,11 +145,13 @@ class Shares(ABC):
                     giver_drafts, key=lambda d: self.is_free(d, giver, taker)
                 )
             drafts = untried[giver, taker]
-            while drafts and not (
-                drafts[-1] in giver_drafts and self.allows(drafts[-1], giver, taker)
-            ):
+            while drafts:
+                draft = drafts[-1]
+                # The giver may have handed the draft over since the list was made.
+                if draft in giver_drafts and self.allows(draft, giver, taker):
+                    return draft
                 drafts.pop()
-            return drafts[-1] if drafts else None
+            return None
 
         return pick
 
@@ -156,12 +164,14 @@ class Shares(ABC):
         pick_in = cache(self._pick_in)
 
         def rank(topic: str, giver: int, taker: int) -> tuple[bool, int, str] | None:
+            """Returns a topic's sort key (lower is better), or None if it has no draft to give."""
             counts = self._in_topic[topic]
             excess = counts[giver] - counts[taker]
             draft = pick_in(topic)(giver, taker) if excess > 0 else None
-            return (
-                None if draft is None else (not self.is_free(draft, giver, taker), -excess, topic)
-            )
+            if draft is None:
+                return None
+            adds_work = not self.is_free(draft, giver, taker)
+            return adds_work, -excess, topic
 
         @cache
         def takers(giver: int) -> Container[int]:
@@ -169,15 +179,18 @@ class Shares(ABC):
 
         @cache
         def ranking(giver: int, taker: int) -> list[tuple[bool, int, str]]:
+            """Returns the topics' ranks as a heap. The heap is cached, and `pick` updates it."""
             topics = self._open[giver] if taker in takers(giver) else ()
             return sorted(filter(None, (rank(topic, giver, taker) for topic in topics)))
 
         def pick(giver: int, taker: int) -> Draft | None:
-            # Hand-overs make the cached ranks stale, so the best is recomputed before it is used.
+            # Hand-overs make the cached ranks stale. So the best topic is ranked again, and is used
+            # only if its rank is unchanged. Otherwise it goes back into the heap with its new rank.
             heap = ranking(giver, taker)
             while heap:
-                topic = heap[0][2]
-                if (current := rank(topic, giver, taker)) == heap[0]:
+                _, _, topic = heap[0]
+                current = rank(topic, giver, taker)
+                if current == heap[0]:
                     return pick_in(topic)(giver, taker)
                 heapq.heappop(heap)
                 if current is not None:
@@ -190,18 +203,21 @@ class Shares(ABC):
 def _chain(
     brokers: list[int], takers: Collection[int], pick: _Pick
 ) -> tuple[list[_Step], Collection[int]]:
-    """Searches breadth-first for hand-overs that lead from the most loaded broker to a taker.
+    """Searches breadth-first for hand-overs from the most loaded broker to one of `takers`.
 
-    `brokers` is in ascending order of load. Returns the shortest chain to one of `takers`, which
-    uses no draft twice, and the brokers that the search has reached. If the chain is empty, none of
-    those brokers can pass a role to one of `takers` either.
+    `brokers` is in ascending order of load. Returns the shortest such chain, and the brokers that
+    the search has reached. A chain uses no draft twice. The chain is empty if no reached broker can
+    pass a role to one of `takers`.
     """
-    chains: dict[int, list[_Step]] = {brokers[-1]: []}
-    queue = [brokers[-1]]
+    most_loaded = brokers[-1]
+    chains: dict[int, list[_Step]] = {most_loaded: []}  # Each reached broker -> the chain to it.
+    queue = [most_loaded]
     for giver in queue:
         for taker in brokers:
-            draft = None if taker in chains else pick(giver, taker)
-            if draft is None or any(draft is step[0] for step in chains[giver]):
+            if taker in chains:
+                continue
+            draft = pick(giver, taker)
+            if draft is None or any(draft is used for used, _, _ in chains[giver]):
                 continue
             chains[taker] = [*chains[giver], (draft, giver, taker)]
             if taker in takers:

@@ -93,6 +93,7 @@ def topic(described: TopicInfo) -> Document:
     replicas = max((len(info.replicas) for info in described.partitions), default=0)
     # A coordinated topic has no replicas, so it shows the factor that its configs declare.
     declared = declared_factor(described.configs) if mode == "coordinator" else None
+    linked = link_of(described.configs)
     return {
         "topic": described.name,
         "topic_id": str(described.topic_id),
@@ -102,7 +103,7 @@ def topic(described: TopicInfo) -> Document:
         "topic_kind": kind_of(described.configs).value,
         "tiered": described.configs.get(REMOTE_STORAGE_ENABLE, "false").lower() == "true",
         **({"diskless_mode": mode} if mode else {}),
-        **({"link": linked.link} if (linked := link_of(described.configs)) else {}),
+        **({"link": linked.link} if linked else {}),
         "configs": dict(sorted(operator_configs(described.configs).items())),
         "remote_segments": None,
         "remote_bytes": None,

@@ -72,7 +72,8 @@ async def scrub_apache(
             "--accept-loss applies only to broker nodes; restore the objects of Apache Kafka's "
             f"lost segments, or {_GIVE_UP}"
         )
-    asked = view.asked
+    asked = view.asked  # The cluster at `--bootstrap`, if any.
+    # A topic's cluster id is empty if it is unknown.
     if options.heal and asked and topic.cluster_id not in ("", asked.cluster_id):
         raise PreconditionError(
             f"topic {topic.name!r} belongs to cluster {topic.cluster_id}, but --bootstrap leads to {asked.cluster_id};"
@@ -84,6 +85,7 @@ async def scrub_apache(
     findings = [finding for answer in answers for finding in answer.findings]
     if options.heal:
         findings = await _heal(session, nodes, topic, findings)
+    # The audit gets a view that has only the scrubbed partitions of this topic.
     audited_clusters = [
         replace(cluster, topics=[replace(topic, logs=logs)])
         for cluster in view.clusters
@@ -93,6 +95,8 @@ async def scrub_apache(
     errors = [(log.where.partition, error) for log, error in failed]
     notices = [*view.failure_notices, *unconfirmed_notices([topic], nodes)]
     remedy = f"Restore the objects, or {_GIVE_UP}."
+    # The remedy is less certain if the metadata service does not keep the topic's segments, or if
+    # nothing confirms that it keeps them.
     if why_unknown := topic.why_segments_unknown:
         notices.append(
             f"Whether segments are missing or extra is unknown, because {why_unknown}. Only those in "
@@ -120,8 +124,8 @@ async def _scrub(
 ) -> Scrubbed:
     """Compares one partition's segments in metadata with those in the store, and changes nothing.
 
-    If the topic was left behind, all its listed segments are reported as removable, and none is
-    verified.
+    If Kafka has stopped tiering the topic (`is_left`), all its segments in metadata are reported as
+    removable, and none is verified.
     """
     where = log.where
     # The store is listed first, because a segment is in metadata before it has objects.
@@ -131,6 +135,7 @@ async def _scrub(
     ]
     in_store = [manifest.metadata for manifest in manifests]
     if topic.why_segments_unknown:
+        # The metadata service does not keep this topic's segments, so there is nothing to compare.
         return await _verify_stored(session, log, in_store, options)
     in_metadata = await session.metadata.segments(where)
     metadata_ids = {segment.segment_id.id for segment in in_metadata}
@@ -224,18 +229,20 @@ async def _heal(
     topic: ApacheTopic,
     findings: Sequence[tuple[int, TaskAction]],
 ) -> list[tuple[int, TaskAction]]:
-    """Deletes the segments of the removable findings, and returns all findings with those marked.
+    """Deletes the segment of each removable finding, and marks the finding as healed.
 
-    It works from the last finding to the first, newest segment first, so that Kafka finds no hole
-    if it tiers the topic again meanwhile. A segment that metadata still lists is deleted only if
-    Kafka has confirmed within `_PROOF_MS` that the topic is no longer tiered.
+    Returns all findings, each with its partition number. The newest segment is deleted first, so
+    that Kafka finds no hole if it tiers the topic again meanwhile. A segment that metadata still
+    lists is deleted only if Kafka has confirmed within `_PROOF_MS` that the topic is not tiered.
     """
     confirmed_ms = None
     for _, finding in reversed(findings):
         if finding.remedy != _REMOVE:
             continue
         now_ms, segment = SystemClock().now_ms(), segment_metadata_from_pb(finding.segment)
+        # The only other removable segments are those whose deletion metadata has already recorded.
         is_in_metadata = finding.reason == _PARTITION_DELETED
+        # The confirmation is renewed if it is too old, or if the clock has gone back.
         if is_in_metadata and (confirmed_ms is None or not 0 <= now_ms - confirmed_ms < _PROOF_MS):
             await _require_unwanted(session, nodes, topic)
             confirmed_ms = SystemClock().now_ms()
@@ -255,7 +262,8 @@ async def _heal(
 async def _require_unwanted(session: Session, nodes: Snapshot, topic: ApacheTopic) -> None:
     """Raises unless the topic's own cluster confirms that it is deleted or no longer tiered.
 
-    A deletion must be confirmed by every live broker.
+    The cluster at `--bootstrap` must be the topic's cluster, and must show the topic as left
+    behind. If the topic is also deleted (`is_gone`), no live broker may know its id.
     """
     view = await read_apache(session, nodes, topic.name, logs=False)
     cluster_topics = (
@@ -266,10 +274,11 @@ async def _require_unwanted(session: Session, nodes: Snapshot, topic: ApacheTopi
         None,
     ):
         async with connect_to_apache(session, nodes) as kafka:
-            is_owner = kafka is not None and kafka.cluster_id == topic.cluster_id
+            # This is a new connection, so its cluster id is checked again.
+            is_topics_cluster = kafka is not None and kafka.cluster_id == topic.cluster_id
             if (
                 kafka
-                and is_owner
+                and is_topics_cluster
                 and (not left_topic.is_gone or await is_unknown_to_all(kafka, topic.topic_id))
             ):
                 return

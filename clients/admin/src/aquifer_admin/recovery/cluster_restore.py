@@ -89,7 +89,8 @@ class ClusterRestore:
     async def require_stopped(self, metadata: Metadata, storage: Storage) -> None:
         """Waits until the cluster is known not to run on another database.
 
-        It notes the version in the cluster's owner record, which the restored version must exceed.
+        It also copies the metadata version from the bucket's owner record into `options`, because
+        the restore must choose a higher version.
 
         Raises:
             PreconditionError: The cluster is running.
@@ -110,6 +111,7 @@ class ClusterRestore:
             PreconditionError: The cluster is running.
         """
         await self.require_stopped(metadata, storage)
+        # This method claims the bucket's owner record below, so the storage service need not.
         self.options.caller_claims = True
         await self.run(metadata, dry_run=False)
         if self.result.cluster_id and self.result.version:
@@ -180,8 +182,8 @@ async def await_newer_manifest(session: Session, state: RecoveryState) -> bool:
                 for manifest in listing.manifests
             ):
                 return True
-            # The first attempt asks for a manifest. The latest change may already be in the
-            # manifest of `state`, and an idle cluster would write no further one.
+            # An idle cluster may write no further manifest by itself. So the first attempt asks the
+            # metadata service for one, and later attempts only sleep.
             await (
                 asyncio.sleep(_MANIFEST_POLL_S) if attempt else session.metadata.await_manifest()
             )
@@ -230,6 +232,7 @@ async def plan_own_restore(
     restore.read_only = listing.read_only
     if restore.result.cluster_id in listing.hand_over_cluster_ids:
         await _read_hand_overs(storage, restore)
+    # This tells the service that the command can restore a journal with several shards.
     restore.options.restores_shards = True
     # Any trace of a coordinated topic means that the journal must be rebuilt too.
     restore.options.restores_journal = (
@@ -244,7 +247,9 @@ async def plan_own_restore(
         cluster_id=restore.result.cluster_id,
         restored_ids={*restore.result.topic_ids, *restore.result.trashed_topics},
     )
+    # A topic that may be another cluster's is recovered only if a broker has its log.
     unproven_ids = {key for key, owner in restore.ownership.items() if owner is not Ownership.OWN}
+    # If the restore knows no brokers, it waits for those that copied each partition's last segment.
     last_copying_brokers = {
         max(segments, key=lambda segment: segment.metadata.start_offset).metadata.broker_id
         for (_, topic_id, _), segments in stored_segments.items()
@@ -252,6 +257,7 @@ async def plan_own_restore(
     }
     restore.options.unproven_topic_ids.extend(sorted(unproven_ids))
     restore.options.segment_brokers.extend(sorted(last_copying_brokers))
+    # The options have changed since the first dry run, so it is repeated.
     await restore.run(metadata, dry_run=True)
     return restore
 

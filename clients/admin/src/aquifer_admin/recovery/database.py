@@ -34,8 +34,8 @@ def _trashed_end(totals: Sequence[TrashedSegments]) -> TrashedEnd:
     `totals` has one summary of the partition's segments for each reason of deletion.
     """
     deleted_ms = max(each.last_deleted_ms for each in totals)
-    # `kept_until_ms` is the deadline of the first deleted segment. The same grace period is applied
-    # to the last one.
+    # `kept_until_ms` is the deadline of the first deleted segment, so the grace period is
+    # `kept_until_ms - first_deleted_ms`. Adding it to the last deletion gives the last deadline.
     until_ms = max(
         each.last_deleted_ms + each.kept_until_ms - each.first_deleted_ms for each in totals
     )
@@ -68,10 +68,10 @@ async def restore_kept_starts(
 
 
 async def record_restored_topics(metadata: Metadata, holdings: Holdings, cluster_id: str) -> None:
-    """Lets read replicas serve the topics of Apache Kafka that were restored from the trash.
+    """Records the Apache Kafka topics that were restored from the trash, for its read replicas.
 
-    This covers an Apache Kafka cluster with the id `cluster_id` that shares the database of a
-    restored cluster.
+    An Apache Kafka cluster can share the database of the rebuilt cluster, whose id is `cluster_id`.
+    Only topics whose segments Apache Kafka (`external`) wrote under that id are recorded.
     """
     owner = SegmentOwner(cluster_id=cluster_id, external=True)
     if kafka_topics := [

@@ -64,6 +64,7 @@ def choose_topic(trash: Trash, name: str, topic_id: str | None) -> DeletedTopic:
         )
     if matches:
         return matches[0]
+    # No whole topic matches. The error depends on whether the trash at least has its segments.
     if not any(topic_id in (None, segment.topic_id) for segment in trash.segments):
         raise nothing_in_trash(name, topic_id)
     raise RemoteResourceNotFoundError(
@@ -76,8 +77,8 @@ def choose_topic(trash: Trash, name: str, topic_id: str | None) -> DeletedTopic:
 def crowding_text(snapshot: Snapshot, deleted: DeletedTopic) -> str | None:
     """Returns a warning if a replica of the deleted topic is offline, and otherwise None.
 
-    That replica's broker has no room for the topic or a failed disk, and a restored topic is copied
-    there regardless.
+    Such a replica's broker either has no room for the topic, or has a failed disk. A restore would
+    still copy the topic to that broker.
     """
     topic = snapshot.hosted(KafkaUuid.parse(deleted.topic_id))
     offline = (
@@ -112,6 +113,7 @@ async def restore_topic(
         if result.reason is not ErrorReason.TOPIC_ALREADY_EXISTS:
             raise InvalidRequestError(result.message or "", reason=result.reason)
         existing_id = str(result.topic_id or "")
+        # If the name belongs to the restored topic itself, that topic must not be deleted.
         if not replace or existing_id == deleted.topic_id:
             break
         await session.metadata.delete_topics(topic_ids=[existing_id])
@@ -122,9 +124,10 @@ async def restore_topic(
 
 
 async def check_groups(session: Session, snapshot: Snapshot, name: str) -> list[str]:
-    """Checks that no group is consuming another topic that has had the name of the restored one.
+    """Checks that no group is consuming under `name`, the name of the topic that is being restored.
 
-    A running consumer would continue in the restored topic at its position in the other topic.
+    Another topic may have had that name since the deletion. A running consumer would keep its
+    position from the other topic, and so skip or repeat records of the restored topic.
 
     Returns:
         The groups that have offsets under the name and no members. Consumers that assign partitions
@@ -133,7 +136,7 @@ async def check_groups(session: Session, snapshot: Snapshot, name: str) -> list[
     Raises:
         PreconditionError: A group that reads the name has members, or may have some.
     """
-    groups = (await find_group_clusters(session, snapshot)).nodes
+    groups = (await find_group_clusters(session, snapshot)).nodes  # The broker nodes' groups.
     if groups is None or not (ids := await groups.ids()):
         return []
     running: list[str] = []
@@ -143,8 +146,8 @@ async def check_groups(session: Session, snapshot: Snapshot, name: str) -> list[
         if not isinstance(result, MeasuredGroup) or all(
             topic != name for topic, _ in result.group.partitions
         ):
-            continue
-        if result.refusal:
+            continue  # The group could not be read, or does not consume this topic.
+        if result.refusal:  # The brokers did not describe the group, so its members are unknown.
             unknown.append((group_id, result.refusal.message))
         else:
             (running if result.group.members else idle).append(group_id)
@@ -169,16 +172,18 @@ async def audit_once_served(
 ) -> tuple[list[Finding], list[int]]:
     """Waits until a restored topic has leaders, and audits its offsets.
 
-    Returns the findings and the partitions that could not be audited. The audit skips a partition
-    without a leader, and a broker notices that a log is gone only when it opens the log. An audit
-    therefore counts only for partitions that had the same leader before and after it, and is
-    repeated if leaders changed.
+    Returns the findings, and the partitions that could not be audited.
+
+    A partition counts as audited only if it had the same leader before and after the audit. That is
+    because the audit skips a partition without a leader, and a leader may notice only when it opens
+    the log that the log is gone. The audit is repeated if a leader changed.
     """
     state = await session.metadata.describe_recovery()
     for _ in range(_AUDIT_ATTEMPTS):
         epochs_before = await _await_leaders(session, topic_id)
         findings = await audit_returned_topic(session, name, state)
         epochs_after = await _leader_epochs(session, topic_id)
+        # None means that the wait for a partition's leader timed out, which also ends the attempts.
         if epochs_after == epochs_before or None in epochs_before.values():
             break
     return findings, [
@@ -203,7 +208,10 @@ async def _await_leaders(session: Session, topic_id: str) -> dict[int, int | Non
 
 
 async def _leader_epochs(session: Session, topic_id: str) -> dict[int, int | None]:
-    """Returns the leader epoch of each partition of a topic, or None for one that does not serve."""
+    """Returns the leader epoch of each partition of a topic, by partition number.
+
+    The epoch is None if the partition has no leader, or if its leader is offline or is recovering.
+    """
     return {
         info.partition: None
         if info.leader in (NO_LEADER, *info.offline_replicas) or info.leader_recovering
@@ -228,7 +236,7 @@ async def find_losses(session: Session, topic_id: KafkaUuid) -> AsyncIterator[st
         yield f"it lacks {_ranges(gaps)}, whose loss was accepted; consumers skip them"
     try:
         # WAL files are checked before segments, because records move from the files to segments.
-        if may_have_placeholders(topic.configs):
+        if may_have_placeholders(topic.configs):  # The topic is or was diskless.
             losses = TopicLosses(session, snapshot, topic, partitions_of(topic))
             if files := await losses.damaged_files(shallow=True):
                 count = counted(len({each.damage.file for each in files}), "WAL file")
@@ -247,25 +255,29 @@ async def find_losses(session: Session, topic_id: KafkaUuid) -> AsyncIterator[st
 async def _not_stored(session: Session, snapshot: Snapshot, topic: TopicInfo) -> list[Gap]:
     """Returns the tiered offsets that are in no complete stored segment and in no accepted gap.
 
-    The tiered ranges come from the leaders, because only they read the metadata topic.
+    The leaders are asked which offsets are tiered. The metadata service may not know, because
+    segment metadata can be in the metadata topic, which only the leaders read.
     """
     logs = await describe_leaders(session, snapshot, partitions_of(topic))
     if len(logs) < len(topic.partitions):
         raise UnavailableError("a partition's leader does not answer")
+    # Partition number -> the offsets that are in an accepted gap or in a complete stored segment.
     accounted_for = defaultdict[int, list[range]](list)
     for gap in topic.gaps:
         accounted_for[gap.partition] += [gap.offsets] if gap.accepted else []
     listing = session.storage.list_stored_segments.within(WHOLE_TRASH_S)
     async with listing.open(prefix=f"{topic.name}-{topic.topic_id}/", in_bulk=True) as pages:
         async for page in pages:
-            for stored in (each.segment for each in page.batch or [page]):
-                if not stored.missing_keys:
+            # A page holds a batch of answers, or is a single answer itself.
+            for stored in (answer.segment for answer in page.batch or [page]):
+                if not stored.missing_keys:  # All objects of the segment exist.
                     offsets = range(stored.metadata.start_offset, stored.metadata.end_offset + 1)
                     accounted_for[stored.metadata.segment_id.topic_id_partition.partition].append(
                         offsets
                     )
     missing = []
     for where, log in logs.items():
+        # The store must have the offsets that are not local, and all offsets that were copied.
         tiered = range(
             log.log_start_offset, max(log.local_log_start_offset, log.highest_remote_offset + 1)
         )
@@ -287,7 +299,8 @@ def resume_notice(snapshot: Snapshot, topic: TopicInfo) -> str | None:
     """Returns the sentences that say how to resume a restored topic's expiration, if it is paused."""
     if not is_expiration_paused(topic):
         return None
-    # The preview of `metadata confirm` needs the brokers' log service.
+    # `metadata confirm` previews the deletions through the brokers' log service. If no broker has
+    # that service, the user must unset the config instead.
     command = f"aquifer metadata confirm --topic={shell_word(topic.name)} --apply"
     if not any(broker.broker_log_address for broker in snapshot.brokers):
         command = f"aquifer topics alter {shell_arguments(topic.name, options=f'--unset {EXPIRATION_PAUSED}')}"

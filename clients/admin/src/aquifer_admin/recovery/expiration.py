@@ -79,12 +79,13 @@ async def confirm(
     losing_partitions = [
         partition for partition in partitions if partition.topic in resumed and partition.records
     ]
+    # Warn of how many records retention will delete, and say whether the trash will keep them.
     if ask and losing_partitions:
-        records, topics = (
+        record_count, losing_names = (
             sum(partition.records or 0 for partition in losing_partitions),
             {partition.topic for partition in losing_partitions},
         )
-        losing_topics = [info for info in paused if info.name in topics]
+        losing_topics = [info for info in paused if info.name in losing_names]
         trash_periods_ms = await in_parallel(
             records_keep_ms(session, info) for info in losing_topics
         )
@@ -95,8 +96,8 @@ async def confirm(
         ]
         ask(
             (
-                f"Retention deletes {counted(records, 'record')} of "
-                f"{counted(len(topics), 'topic')} now, such as {min(topics)}. "
+                f"Retention deletes {counted(record_count, 'record')} of "
+                f"{counted(len(losing_names), 'topic')} now, such as {min(losing_names)}. "
             )
             + (
                 f"That cannot be undone in {counted(len(without_trash), 'topic')}, such as {min(without_trash)}."
@@ -131,11 +132,12 @@ async def _preview(
         if is_true(topic.configs, REMOTE_STORAGE_ENABLE):
             manager, _ = await find_manager(session, where)
             expired = await manager.preview_expiration(where)
-            # A segment that a rewrite replaced is deleted only once its records are found in other
-            # segments, so its deletion loses no records.
+            # `REPLACED_BROKER_ID` marks a segment that a rewrite has replaced. It is left out,
+            # because it is deleted only once its records are found in other segments.
             remote = [segment for segment in expired if segment.broker_id != REPLACED_BROKER_ID]
     except AquiferError as error:
         return Expiring(topic=topic.name, partition=partition.partition, error=error.message)
+    # Retention deletes all offsets from the log start through the highest of these last offsets.
     ends = [segment.end_offset for segment in remote]
     ends += [local.end_offset] if local.segments else []
     return Expiring(

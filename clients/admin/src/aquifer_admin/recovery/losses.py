@@ -52,6 +52,7 @@ class TopicLosses:
         self._session = session
         self._topic = topic
         self._partitions = {where.partition: where for where in partitions}
+        # Broker id -> the address of its log service. A broker that fails to answer is removed.
         self._addresses = {
             broker.broker_id: broker.broker_log_address
             for broker in snapshot.brokers
@@ -60,7 +61,7 @@ class TopicLosses:
         self.accepted = [
             gap for gap in topic.gaps if gap.accepted and gap.partition in self._partitions
         ]
-        self._gaps_in_wal_files: list[Gap] = []
+        self._gaps_in_wal_files: list[Gap] = []  # Found by `damaged_files`, for `accept`.
 
     async def require_right_store(self) -> None:
         """Raises `PreconditionError` if a storage replica has a finding, since objects may then only seem lost."""
@@ -80,8 +81,9 @@ class TopicLosses:
         """
         coordinated, referenced = is_coordinated(self._topic.configs), defaultdict(set)
         if not coordinated:
-            # The catalog of WAL files lacks one that was lost before a manager had heard of it,
-            # so the leaders are asked which files their logs refer to.
+            # A file may have been lost before a manager added it to the catalog of WAL files. So
+            # the leaders are asked too, and `referenced` maps each file to the partitions that use
+            # it.
             for where in self._partitions.values():
                 files, _ = await self._ask_leader(where) or ([], [])
                 for name in files:
@@ -109,8 +111,8 @@ class TopicLosses:
     async def forget_arrived(self, damaged: Sequence[LostRecords] | None) -> None:
         """Removes the open gaps whose records are in the store again.
 
-        `damaged` is the result of `damaged_files`, whose offsets stay lost. A partition is skipped
-        if the offsets in one of its damaged files are unknown.
+        `damaged` is the result of `damaged_files`. The offsets in those files stay lost. If a
+        damaged file's offsets are unknown (None), all gaps of its partition stay.
         """
         clients, coordinated = Clients.of(self._session), is_coordinated(self._topic.configs)
         for number, where in self._partitions.items():
@@ -144,9 +146,10 @@ class TopicLosses:
         accepted too.
 
         Args:
-            removed: The offsets of the segments that the scrub has given up. The audit misses them
-                in a topic in the trash, and at the start of a linked topic, whose log seems to
-                start with its next segment.
+            removed: The offsets of the segments that the scrub has given up. They are needed in two
+                cases in which the audit does not report them. One is a topic in the trash. The
+                other is a linked topic that has lost its first segment, and seems to start at the
+                next.
         """
         audit = await read_audit_of(self._session, self._topic)
         audit_misses_removed = audit.misses_segments or is_being_copied(self._topic.configs)
@@ -169,12 +172,16 @@ class TopicLosses:
             if not finding.partitions
             or (
                 finding.code in LOSSES | MOVED_BOUNDS
+                # Each item of `finding.partitions` is a topic and a partition number.
                 and finding.partitions[0][1] in self._partitions
             )
         ]
 
     async def _in_no_segment(self, removed: Iterable[Gap]) -> list[Gap]:
-        """Returns the parts of `removed` that no finished segment, such as a partial copy, holds."""
+        """Returns the parts of `removed` that are in no finished segment.
+
+        Another segment may overlap a removed one, and the offsets that it holds are not lost.
+        """
         ranges, gaps = defaultdict(list), list[Gap]()
         for gap in removed:
             ranges[gap.partition].append(gap.offsets)
@@ -201,7 +208,8 @@ class TopicLosses:
         try:
             return await broker.find_wal_offsets(where, files)
         except AquiferError as error:
-            # The broker is forgotten, so that the other partitions do not wait for it again.
+            # Unless the broker has only lost this leadership, it is not asked again, so that its
+            # other partitions do not each wait for the same failure.
             if not isinstance(error, NotLeaderError):
                 self._addresses = {
                     key: other for key, other in self._addresses.items() if other != address

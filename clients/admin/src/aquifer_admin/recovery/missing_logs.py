@@ -70,6 +70,7 @@ async def find_missing_logs(
         if broker_id in info.missing_replicas and info.leader == NO_LEADER
     ]
     tiered = await _tiered_ends(session, sorted({log.topic_id for log in logs}))
+    # Records that are tiered survive even if no replica has them.
     return [
         replace(
             log,
@@ -101,7 +102,9 @@ def _missing_log(
     `named` holds all brokers whose missing logs are being given up together.
     """
     directory_id = info.directories.get(broker_id)
-    # The partition need not wait for a replica that has reported its log end or is given up too.
+    # The partition waits for the replicas that may have all committed records
+    # (`possibly_complete`). It need not wait for one that has reported its log end, or that is
+    # being given up too.
     not_awaited = {*info.log_ends, *(other for other in named if other in info.missing_replicas)}
     return MissingLog(
         broker_id=broker_id,

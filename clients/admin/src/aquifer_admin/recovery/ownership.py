@@ -33,9 +33,10 @@ def choose_cluster(
 ) -> str:
     """Returns the id of the cluster to restore; empty if the store names none.
 
-    `wanted_id` is the operator's choice. Without it, the candidates are the clusters of broker
-    nodes, or else those of Apache Kafka, or else those that have stored nothing. Among several
-    candidates, only `current_id`, the cluster that runs on the database, is chosen.
+    `wanted_id` is the operator's choice. Without it, the candidates are the store's clusters of
+    broker nodes. If there are none, they are the Apache Kafka clusters, and failing that, the
+    clusters that have only an owner record. `current_id`, the cluster that runs on the database, is
+    chosen if it is a candidate. Otherwise there must be at most one candidate.
 
     Raises:
         InvalidRequestError: The cluster is ambiguous, or the store does not know `wanted_id`.
@@ -89,9 +90,11 @@ def classify(
         cluster_id: The cluster being restored.
         restored_ids: Its topics according to its manifest or database.
     """
+    # A segment names this cluster in one of two ways: as broker nodes, or as Apache Kafka.
     as_nodes, as_kafka = (
         SegmentOwner(cluster_id=cluster_id, external=external) for external in (False, True)
     )
+    # Whether anything shows that the cluster has had broker nodes.
     has_nodes = (
         bool(restored_ids)
         or any(manifest.cluster_id == cluster_id for manifest in listing.manifests)
@@ -106,6 +109,7 @@ def classify(
         topic_owners = owners.get(topic_id, frozenset())
         if topic_id in restored_ids or as_nodes in topic_owners:
             return Ownership.OWN
+        # The broker nodes of another cluster have written segments of the topic.
         if any(not owner.external for owner in topic_owners):
             return Ownership.FOREIGN
         # Apache Kafka's segments are the cluster's own only if it has no broker nodes. Segments

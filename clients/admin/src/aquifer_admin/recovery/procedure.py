@@ -153,6 +153,8 @@ async def plan(
     state = await metadata.describe_recovery()
     offline = not state.live_brokers
     with despite_outdated_database():
+        # A full rebuild of a stopped cluster puts segment metadata into PostgreSQL, so a metadata
+        # topic that is in use must be retired.
         topic_to_retire = (
             await read_topic_in_use(metadata) if offline and not segments_only else None
         )
@@ -167,8 +169,9 @@ async def plan(
                 wanted_id=cluster_id,
                 brokers=brokers,
             )
-            # Brokers that run on a current database need only the segments. The dry run then
-            # serves only to tell which topics belong to the cluster.
+            # Topics and settings are restored if no broker runs, the operator has named brokers,
+            # the database is out of date, or the dry run took them from a manifest. Otherwise only
+            # segments are restored, and the dry run just tells which topics are this cluster's.
             if dry_run and (
                 offline or brokers or state.outdated or dry_run.result.source == "manifest"
             ):
@@ -335,7 +338,12 @@ class _Run:
         await restore_kept_starts(self._clients, state.cluster_id, {*deleted, *self._trashed_ids})
 
     async def complete_segments(self) -> None:
-        """Lets Apache Kafka use the database again, once it has the segments of all topics."""
+        """Tells the metadata service that the segments are complete, for the sake of Apache Kafka.
+
+        After a cluster's restore, this only records Kafka's topics that came back from the trash.
+        After a rebuild of segments alone, it lets Kafka use the database again, unless the rebuild
+        was limited to one topic.
+        """
         if self._restore is not None and self._is_restored:
             cluster_id = self._restore.result.cluster_id
             await record_restored_topics(self._metadata, self._plan.holdings, cluster_id)
@@ -378,7 +386,8 @@ class _Run:
     async def find_settled(self) -> None:
         """Adds the offsets below each log start to `_settled`, so that they do not count as lost.
 
-        The bucket may have received only some of the deletions of their segments.
+        Those offsets were deleted on purpose. They can look lost if only some of their segments'
+        objects have been deleted from the bucket.
         """
         if not any(find_losses(self._segments[key]) for key in self._lacking):
             return
@@ -392,12 +401,15 @@ class _Run:
         self._settled = settled
 
     async def record_losses(self) -> None:
-        """Records the lost offsets as gaps, and adds the segments whose data may still arrive.
+        """Records the lost offsets as gaps, and adds the awaited segments to the database.
 
-        The gaps fail the audit until that data arrives. For coordinated partitions, the journal's
-        rebuild has recorded its own gaps, and has decided which of such segments to await.
+        An awaited segment's data is missing, but may still arrive. Until then, its gap fails the
+        audit. The gaps of coordinated partitions are not recorded here: the journal's rebuild has
+        recorded them, and has chosen which segments to await.
         """
         losses, awaited_by_journal = self._losses, self._journal.awaited if self._journal else set()
+        # To be written, a segment needs a writing action: `FINISH` if the database already has a
+        # row for it, and otherwise `ADD`.
         awaited = {
             key: [
                 replace(segment, action=Action.FINISH if segment.has_row else Action.ADD)
@@ -440,7 +452,11 @@ class _Run:
 
     @property
     def _losses(self) -> dict[PartitionKey, list[range]]:
-        """The offsets of unreadable segments that are not settled, in uncoordinated partitions."""
+        """The lost offsets of each partition that is not coordinated and has some.
+
+        They are the offsets of unreadable segments, except for those that were deleted or whose
+        loss was accepted (`_settled`). `key[1:]` is a partition's topic id and number.
+        """
         logs = self._journal.partitions if self._journal else ()
         coordinated = {(log.topic_id, log.partition) for log in logs}
         recovered = self._recovered
@@ -460,8 +476,9 @@ class _Run:
 def _recorded(planned: PlannedSegments, refused: Container[str]) -> Iterator[Segment]:
     """Yields the segments that the journal's rebuild may rely on, except for `refused` ones.
 
-    A segment that is being deleted still shows where the log was, so it counts unless its
-    replacement cannot be read.
+    These are mainly the readable segments. A complete segment that the database already knows
+    counts too, even if it is being deleted, because it still shows how far the log reached. It does
+    not count if all its offsets are lost, as when the segment that replaces it cannot be read.
     """
     for segments in planned.values():
         losses = find_losses(segments)

@@ -68,6 +68,7 @@ async def read_holdings(storage: Storage, topic: str | None, progress: Progress)
     Corrupt manifests are reported in the result's `damage`, and do not hide the other segments.
     """
     advance = progress("reading manifests", None)
+    # Segments collect in `unspooled`, and are moved to the temporary file a page at a time.
     segments, unspooled = spooled_stored(), list[segment_pb2.StoredSegment]()
     owners: defaultdict[str, set[SegmentOwner]] = defaultdict(set)
     restored: dict[str, RestoredKafkaTopic] = {}
@@ -79,12 +80,14 @@ async def read_holdings(storage: Storage, topic: str | None, progress: Progress)
                 # A message holds a batch of answers, or is a single answer itself.
                 for answer in message.batch or [message]:
                     where = answer.segment.metadata.segment_id.topic_id_partition
+                    # The prefix also matches other topics, such as `orders-eu` for `orders`.
                     if topic in (None, where.topic):
                         unspooled.append(answer.segment)
                         if answer.cluster_id:
                             owners[where.topic_id].add(
                                 SegmentOwner(cluster_id=answer.cluster_id, external=answer.external)
                             )
+                        # The segment was restored for the read replicas of this Kafka cluster.
                         if answer.restored_for:
                             restored[where.topic_id] = RestoredKafkaTopic(
                                 topic_id=where.topic_id,
@@ -120,8 +123,8 @@ async def plan_segments(
         offline: No broker node is running on the database.
         replaces_topic: Partitions whose metadata is still in the metadata topic count as empty.
         gaps: The known losses.
-        lineages: Reads the leaders' epochs. Only with them can a segment be recognised as late,
-            that is, as having arrived after a rebuild gave its offsets to other records.
+        lineages: Reads the leaders' epochs, which are needed to recognise a late segment. A segment
+            is late if it arrived after a rebuild had given its offsets to other records.
     """
 
     async def read_known(key: PartitionKey) -> list[segment_pb2.RemoteLogSegmentMetadata]:
@@ -136,6 +139,8 @@ async def plan_segments(
         return [segment for page in pages for segment in page.segments]
 
     async def plan_page(keys: Sequence[PartitionKey]) -> None:
+        """Plans the segments of some partitions, and adds the plans to `planned`."""
+        # Only the partitions that may have segments in the database are listed there.
         recorded = await _recorded(peer, keys)
         keys_to_list = [key for key in keys if key in recorded]
         in_database = dict(
@@ -144,6 +149,8 @@ async def plan_segments(
         stored = {key: segments[key] for key in keys}
         leader_epochs = None
         if lineages is not None:
+            # The leaders are asked only if brokers run, and only about partitions with a stored
+            # segment that the database lacks.
             with_new_segments = [
                 _partition(key)
                 for key in keys
@@ -154,7 +161,7 @@ async def plan_segments(
             leader_epochs = await lineages(with_new_segments) if with_new_segments else {}
         now_ms = time.time_ns() // 1_000_000
         for key in keys:
-            known_gaps = (gaps or {}).get(key[1:], ())
+            known_gaps = (gaps or {}).get(key[1:], ())  # `key[1:]` is the topic id and partition.
             plans = plan_partition(
                 stored[key],
                 in_database.get(key, ()),

@@ -68,12 +68,14 @@ async def find_arrived(
 async def _has_records(storage: Storage, segment: RemoteLogSegmentMetadata, offsets: range) -> bool:
     """Whether a segment really holds records at these offsets, judging by the first and the last.
 
-    A segment that was tiered after the loss spans the gap without its records, and may have a
-    padding marker there. Compaction never passes a gap that is not accepted, so offsets that were
-    compacted count as present.
+    A segment that was tiered after the loss covers the gap's offsets, but lacks their records. It
+    may have a padding marker there: a control batch without a producer id or a timestamp.
+
+    Offsets that compaction has processed count as present, even if it removed their records. They
+    cannot have been lost, because compaction stops at a gap that is not accepted.
     """
     with suppress(RemoteResourceNotFoundError, CorruptDataError):
-        await storage.manifest(segment)
+        await storage.manifest(segment)  # This raises if the segment is not in the store.
         if segment.rewrite and segment.rewrite.compacted_below > offsets.start:
             return True
         message = segment_metadata_to_pb(segment)

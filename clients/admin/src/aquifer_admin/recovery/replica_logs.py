@@ -30,6 +30,7 @@ async def read_lineages(session: Session, partitions: Sequence[TopicIdPartition]
         for topic in snapshot.topics
         for partition in topic.partitions
     }
+    # Each partition is paired with the broker to ask. No broker has the id -1.
     asked = ((leaders.get((where.topic_id, where.partition), -1), where) for where in partitions)
     return {
         (str(log.topic_id_partition.topic_id), log.topic_id_partition.partition): log.leader_epochs
@@ -57,6 +58,8 @@ async def only_on_followers(
     found = []
     for broker_id, log in logs:
         if (leader := leaders.get(number := log.topic_id_partition.partition)) is not None:
+            # The offsets are on this replica's disk, not deleted, committed, and below the leader's
+            # local log. For the leader itself, the range is empty.
             start = max(log.local_log_start_offset, leader.log_start_offset)
             if offsets := range(start, min(log.high_watermark, leader.local_log_start_offset)):
                 found.append((number, broker_id, offsets))

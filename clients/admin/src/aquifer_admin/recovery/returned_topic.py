@@ -10,8 +10,9 @@ from aquifer_admin.services.connection import Session
 async def audit_returned_topic(session: Session, topic: str, state: RecoveryState) -> list[Finding]:
     """Returns the audit's findings for a topic, and a warning if a rebuild might omit the topic.
 
-    A rebuild restores topics from the cluster manifest, so the warning is added unless a newer
-    manifest appears in the store.
+    A rebuild restores topics from the cluster manifest, so this waits briefly for a manifest that
+    is newer than the topic. The warning is added if none appears, or if no audit has run
+    (`audit.partitions` is None).
 
     Args:
         state: The recovery state, read just after the topic was created.

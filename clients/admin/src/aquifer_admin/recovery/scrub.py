@@ -45,7 +45,9 @@ async def scrub_topic(
     _require_own_name(snapshot, name, topic_id)
     if (topic := hidden_topic(snapshot, name, topic_id)) is None:
         kafka_topic, view = await find_apache_topic(session, snapshot, name, topic_id)
-        # Segments that no cluster has claimed may be rebuilt ones of the broker nodes.
+        # A topic without a cluster id may really be the broker nodes', with segments from a
+        # rebuild. It is treated as theirs only if it was named by id, and the cluster has broker
+        # nodes.
         if kafka_topic and (
             kafka_topic.cluster_id or topic_id is None or not has_broker_nodes(snapshot)
         ):
@@ -66,9 +68,11 @@ async def scrub_topic(
         wal_losses = await losses.damaged_files(shallow=options.shallow)
     scrubbed = await _scrub_segments(session, partitions, options, topic.gaps)
     if options.heal:
+        # Close the gaps whose records are back in the store, and tell a link of new losses.
         await losses.forget_arrived(wal_losses)
         await losses.record_for_link(scrubbed.unhealable)
     if options.accept_loss:
+        # These findings are the lost segments that the scrub has just removed from metadata.
         await losses.accept(
             Gap(number, finding.segment.start_offset, finding.segment.end_offset + 1)
             for number, finding in scrubbed.findings
@@ -79,7 +83,8 @@ async def scrub_topic(
         # Only the losses whose offsets are unknown remain unaccepted.
         wal_losses = wal_losses and [loss for loss in wal_losses if loss.offsets is None]
     mirror_damage = None
-    # A read-only store means a rehearsed rebuild, whose generation of the journal has no mirror.
+    # A read-only store means that a rebuild is being rehearsed. Such a rebuild cannot write the
+    # journal's mirror, so there is none to check.
     if is_coordinated(topic.configs) and not (await session.storage.get_capabilities()).read_only:
         clients = Clients.of(session)
         journal_mirror = clients.mirror_of(snapshot.cluster_id or "")
@@ -123,10 +128,12 @@ async def _require_no_better_replica(
         return
     if not (on_followers := await only_on_followers(session, snapshot, topic, partitions)):
         return
+    # Only the partitions in which a follower has extra records are checked for lost segments.
     numbers = {number for number, _, _ in on_followers}
     suspects = [where for where in partitions if where.partition in numbers]
     check_only = replace(options, heal=False, accept_loss=False)
     lost = (await _scrub_segments(session, suspects, check_only)).unhealable
+    # The follower whose offsets start lowest is named first.
     for number, broker_id, follower_offsets in sorted(
         on_followers, key=lambda replica: replica[2].start
     ):

@@ -41,7 +41,10 @@ class _Queue:
     has_refusal: bool = False
 
     def appendable(self) -> Iterator[PlannedSegment]:
-        """Yields the leading segments that are new, and simply continue the log."""
+        """Yields the segments at the front of the queue that can be written in a bulk request.
+
+        Each must be new to the database, and must start after all earlier segments of the queue.
+        """
         end_offset = self.end_offset
         for segment in self.segments:
             is_new = segment.action is Action.ADD and not segment.is_known
@@ -68,8 +71,9 @@ async def write_segments(
     writer = _Writer(peer, progress("writing metadata", sum(counts.values())))
 
     async def groups() -> AsyncIterator[list[_Queue]]:
+        """Yields the queues in groups that fit into one request. A larger queue goes alone."""
         group, size = list[_Queue](), 0
-        for key in filter(counts.get, counts):
+        for key in filter(counts.get, counts):  # Partitions with nothing to write are skipped.
             if group and size + counts[key] > _SEGMENTS_PER_REQUEST:
                 yield group
                 group, size = [], 0
@@ -122,6 +126,7 @@ class _Writer:
         if not runs:
             return
         append = self._peer.append_rebuilt_segments.within(max(self._peer.timeout_s, _REQUEST_S))
+        # The indexes of the accepted runs. If the request is refused, all runs count as declined.
         appended = set[int]()
         with suppress(PreconditionError, InvalidRequestError):
             response = await append(
@@ -138,8 +143,9 @@ class _Writer:
     async def _write_singly(self, queue: _Queue) -> None:
         """Writes a queue's segments one by one, until the next one can be appended in bulk.
 
-        A segment to retire has been replaced, and is recorded as being deleted. That is skipped
-        after a rejection in the partition, since the rejected segment may be its replacement.
+        Most segments are recorded as finished. A segment with the action `RETIRE` has been replaced
+        by another, and is recorded as being deleted. It is not retired after a rejection in its
+        partition, because the rejected segment may be its replacement.
         """
         while queue.segments and next(queue.appendable(), None) is None:
             segment = queue.pop()
@@ -147,7 +153,8 @@ class _Writer:
                 if segment.action is not Action.RETIRE:
                     await _write(self._peer, segment, FINISHED)
                 elif not queue.has_refusal:
-                    # The write is refused if metadata has deleted the segment already; a scrub then removes it.
+                    # The write is refused if metadata has already deleted the segment. That is no
+                    # failure, and a scrub will remove the segment's objects.
                     with suppress(PreconditionError):
                         await _write(self._peer, segment, DELETING)
             except (PreconditionError, InvalidRequestError) as error:

@@ -57,6 +57,7 @@ async def each_segment[T](
     of_another_plugin: list[str] = []
 
     async def is_excused(metadata: RemoteLogSegmentMetadata) -> bool:
+        """Whether a segment is deleted or another plugin's. If so, adds it to the matching list."""
         events = await session.metadata.segment_history(metadata.segment_id)
         if events and events[-1].to_state >= RemoteLogSegmentState.DELETE_SEGMENT_STARTED:
             deleted.append(str(metadata.segment_id.id))
@@ -66,7 +67,8 @@ async def each_segment[T](
             return False
         return True
 
-    async def done(metadata: RemoteLogSegmentMetadata) -> T | None:
+    async def process(metadata: RemoteLogSegmentMetadata) -> T | None:
+        """Returns the result of `work`, or None for a missing or bad segment that is no failure."""
         try:
             result = await work(metadata)
         except RemoteResourceNotFoundError:
@@ -75,7 +77,7 @@ async def each_segment[T](
             raise
         return None if is_bad(result) and await is_excused(metadata) else result
 
-    processed, failed = await in_turn(segments, done)
+    processed, failed = await in_turn(segments, process)
     results = [outcome for outcome in processed if outcome is not None]
     return Outcomes(
         results=results,
@@ -94,8 +96,9 @@ def reading_timeout_s(session: Session, metadata: RemoteLogSegmentMetadata) -> f
 async def is_of_another_plugin(session: Session, metadata: RemoteLogSegmentMetadata) -> bool:
     """Whether another storage plugin of Apache Kafka wrote a finished segment.
 
-    That is so if the segment's history allows it, and Aquifer's store has no manifest of the
-    segment.
+    The segment's last history event must say that another plugin copied it, or that it was imported
+    without a check. Aquifer's store must also have no manifest of the segment. A corrupt manifest
+    shows that the segment is Aquifer's.
     """
     events = await session.metadata.segment_history(metadata.segment_id)
     reason = events[-1].reason if events else ""

@@ -45,10 +45,13 @@ def explanation(partition: int, answer: manager_pb2.Explanation) -> Explanation:
     """Converts a manager's answer. A question or reason that this version does not know is given as its number."""
     question = enum_name(manager_pb2.WhyQuestion, answer.question, "WHY_QUESTION_").lower()
     reason = enum_name(manager_pb2.WhyReason, answer.reason, "WHY_REASON_")
+    # The finding normally repeats the question, such as `still_local`. But the reason for the
+    # question `unreadable` may say that the data is fine or was not checked.
+    finding = _READ_FINDINGS.get(reason, question) if question == "unreadable" else question
     return Explanation(
         partition=partition,
         question=question,
-        finding=_READ_FINDINGS.get(reason, question) if question == "unreadable" else question,
+        finding=finding,
         reason=reason,
         text=answer.text,
         start_offset=answer.start_offset,

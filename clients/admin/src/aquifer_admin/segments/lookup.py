@@ -28,11 +28,12 @@ async def find_segment(
         RemoteResourceNotFoundError: The segment was not found.
         UsageError: The id is invalid.
     """
-    _parse_id(segment_id)
+    _parse_id(segment_id)  # Raises for an invalid id.
     searched = await _partitions_to_search(session, topic, partition)
     listings = (session.metadata.segments(where, segment_id=segment_id) for where in searched)
-    for listing in filter(None, await in_parallel(listings)):
-        return listing[0]
+    for listing in await in_parallel(listings):
+        if listing:
+            return listing[0]
     raise _unknown_segment(segment_id)
 
 

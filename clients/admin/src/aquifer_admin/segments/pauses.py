@@ -129,7 +129,8 @@ async def _switch(
     ]
     reached = {manager: durable for manager, durable in answers if isinstance(durable, bool)}
     if not reached:
-        raise unreached[0][1]
+        _, first_error = unreached[0]
+        raise first_error
     states = await read_partitions(session, topic, list(reached))
     return Switched(
         paused=paused,

@@ -49,7 +49,8 @@ async def verify_segments(
             else:
                 async with call.open(metadata=segment_metadata_to_pb(metadata)) as answers:
                     async for answer in answers:
-                        # An answer has running totals for this segment.
+                        # An answer has running totals for this segment, so the totals for all
+                        # segments change by the difference from the previous answer.
                         done += answer.verified_bytes - verified_bytes
                         total += answer.total_bytes - expected_bytes
                         verified_bytes, expected_bytes = answer.verified_bytes, answer.total_bytes

@@ -42,10 +42,10 @@ def waking_on_signals() -> Iterator[None]:
     with ExitStack() as stack:
         receiver, sender = map(stack.enter_context, socket.socketpair())
         sender.setblocking(False)
+        # Python writes a byte to `sender` for each signal, which wakes the loop to read it.
         loop.add_reader(receiver, receiver.recv, 4096)
         stack.callback(loop.remove_reader, receiver)
-        # This installs the socket, and restores the previous descriptor on exit. It raises
-        # `ValueError` outside the main thread.
-        with suppress(ValueError):
-            stack.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(sender.fileno()))
+        with suppress(ValueError):  # Only the main thread may set the descriptor.
+            previous_fd = signal.set_wakeup_fd(sender.fileno())
+            stack.callback(signal.set_wakeup_fd, previous_fd)
         yield

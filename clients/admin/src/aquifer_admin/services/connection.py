@@ -64,10 +64,10 @@ class Session(AbstractAsyncContextManager["Session"]):
 
     def __init__(self, options: ConnectionOptions) -> None:
         self.options = options
-        self.refuses_read_replica = False
+        self.refuses_read_replica = False  # Set for a command that cannot run on a read replica.
         self._stack = AsyncExitStack()
         self._identity = ClusterIdentity()
-        self._changes = SentChanges()
+        self._changes = SentChanges()  # Whether any call may have changed the cluster.
         self._peers: dict[tuple[Role | None, tuple[str, ...]], Peer] = {}
         self._names: dict[str, str] = {}
 
@@ -127,12 +127,13 @@ class Session(AbstractAsyncContextManager["Session"]):
         """
 
         async def addresses(role: Role) -> tuple[str, ...]:
+            """Returns a service's resolved addresses, and notes their host names in `_names`."""
             names = self.options.addresses(role)
             resolved = await asyncio.gather(*map(replicas_of, names))
             name_by_address = {
                 address: name
-                for name, of_name in zip(names, resolved, strict=True)
-                for address in of_name
+                for name, addresses_of_name in zip(names, resolved, strict=True)
+                for address in addresses_of_name
             }
             self._names.update(
                 (address, name) for address, name in name_by_address.items() if address != name
@@ -163,8 +164,9 @@ class Session(AbstractAsyncContextManager["Session"]):
         """Returns the cached client for a role at these addresses, and connects on first use."""
         key = (role, addresses)
         if key not in self._peers:
-            # Certificates name the host, not its resolved address, and a channel has only one
-            # authority. With several host names, the channel gets the names and resolves them.
+            # TLS checks a certificate against the host name, not against a resolved address. If all
+            # addresses came from one name, the channel dials them and takes that name as its
+            # authority. A channel has only one authority, so otherwise it dials the names.
             names = list(dict.fromkeys(self._names.get(address, address) for address in addresses))
             authority = self._names.get(addresses[0]) if len(names) == 1 else None
             channel = connect(

@@ -59,7 +59,11 @@ class Peer(ServiceClient):
     async def send_unary[Request, Response](
         self, method: Method[Request, Response], request: Request, options: CallOptions
     ) -> Response:
-        """Sends a call with the default deadline. A call without retries waits for a connection."""
+        """Sends a call, and notes in `changes` that it may have reached the service.
+
+        A call without a deadline gets the default one. A call without retries has only one attempt,
+        so it waits for a connection.
+        """
         options = self._with_deadline(options)._replace(awaits_connection=not options.retry)
         try:
             response = await super().send_unary(method, request, options)

@@ -16,9 +16,9 @@ _UNKNOWN: Final = (
 async def kept_by_store(session: Session) -> str | None:
     """Returns a warning if the object store keeps, or may keep, objects that Aquifer deletes.
 
-    Each check's `keeping` says how a setting such as versioning keeps them. It is empty if the
-    setting does not, and unset if that is unknown. Returns None if the store is known to keep
-    nothing.
+    Returns None if the store is known to keep nothing. Each check covers one setting of the store,
+    such as versioning. Its field `keeping` describes how the setting keeps deleted objects. The
+    field is empty if the setting keeps none, and is unset if the check could not tell.
     """
     try:
         results = await session.storage.check_store(names=(*_NEEDED, "soft-delete"))
@@ -30,13 +30,9 @@ async def kept_by_store(session: Session) -> str | None:
             " remove them with the store's own tools, once no lock prevents that."
         )
     by_name = {result.name: result for result in results}
-    # A store that cannot be reached gets only the first check.
-    required_results = (by_name.get(name, results[0]) for name in _NEEDED)
-    return next(
-        (
-            _UNKNOWN.format(check.message)
-            for check in required_results
-            if not check.HasField("keeping")
-        ),
-        None,
-    )
+    for name in _NEEDED:
+        # If the store cannot be reached, only the first check has run, and its message says why.
+        check = by_name.get(name, results[0])
+        if not check.HasField("keeping"):
+            return _UNKNOWN.format(check.message)
+    return None

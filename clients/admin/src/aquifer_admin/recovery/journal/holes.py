@@ -77,6 +77,8 @@ def find_passed(undecided: Iterable[Undecided], entries: Iterable[bytes]) -> lis
             by_producer[batch.producer_id, batch.producer_epoch].append(passed)
     if not candidates:
         return []
+    # Each mirrored batch settles its producer's candidates up to its own last sequence number. A
+    # passed one lay between the producer's previous mirrored batch and this mirrored batch.
     mirrored_end_by_producer: dict[tuple[int, int], int] = {}
     for mirrored in (batch_of(entry) for entry in entries if entry[0] == Kind.BATCH):
         if not (
@@ -85,7 +87,7 @@ def find_passed(undecided: Iterable[Undecided], entries: Iterable[bytes]) -> lis
             continue
         while queue and not follows(queue[0].batch.base_sequence, mirrored.last_sequence):
             passed = queue.pop(0)
-            # If the mirrored batch does not follow the candidate, the candidate is a retry of it.
+            # A candidate whose sequence numbers overlap the mirrored batch's is only a retry of it.
             if follows(mirrored.base_sequence, passed.batch.last_sequence):
                 passed.start_offset = mirrored_end_by_producer.get(producer, 0)
                 passed.end_offset = mirrored.base_offset
@@ -99,11 +101,13 @@ def find_passed(undecided: Iterable[Undecided], entries: Iterable[bytes]) -> lis
 def split_at_log_start(
     passed: Sequence[Passed], holes: Sequence[range], log_start: int
 ) -> Placement:
-    """Separates the passed batches that were deleted, so that they take no live batch's offsets.
+    """Splits the passed batches into live ones, and deleted ones that were below the log start.
 
-    The holes above the log start are given to the newest batches first. A batch that finds no room
-    in them, and may have been below the log start, counts as deleted.
+    A deleted batch must not take the offsets that a live batch needs. The batches' true offsets are
+    unknown, so the holes above the log start are filled on trial, newest batch first. A batch
+    counts as deleted if it finds no room there, and may have been below the log start.
     """
+    # Each hole that reaches above the log start, last hole first -> its unused offsets there.
     free_offsets = {
         hole: hole.stop - max(hole.start, log_start)
         for hole in reversed(holes)
@@ -116,21 +120,26 @@ def split_at_log_start(
     for candidate in reversed(
         {_identity(candidate.batch): candidate for candidate in passed}.values()
     ):
+        # The batch must end before its producer's next batch, whether mirrored or placed here.
         limit = min(
             candidate.end_offset,
             producer_limits.get(candidate.batch.producer_id, candidate.end_offset),
         )
+        # A hole fits if it lies within the batch's possible offsets, and has room. In a hole that
+        # spans the log start, the batch may also use the part below the log start.
         fitting_holes = (
             hole
             for hole, free in free_offsets.items()
             if candidate.start_offset <= hole.start and hole.stop <= limit
             if free > 0 and candidate.size <= free + max(0, log_start - hole.start)
         )
-        has_live_end = candidate.end_offset - candidate.successors > log_start
-        if has_live_end and (hole := next(fitting_holes, None)):
+        # The producer's later records need offsets too, which bounds where this batch can end.
+        may_end_above_log_start = candidate.end_offset - candidate.successors > log_start
+        if may_end_above_log_start and (hole := next(fitting_holes, None)):
             free_offsets[hole] -= candidate.size
             producer_limits[candidate.batch.producer_id] = hole.stop
         elif candidate.start_offset < log_start:
+            # With the limit 0, none of the producer's earlier batches fits a hole either.
             producer_limits[candidate.batch.producer_id] = 0
             deleted.add(_identity(candidate.batch))
     return Placement(
@@ -150,7 +159,11 @@ def entries_within(hole: range, entries: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def fits(batch: RecordBatch, neighbours: Iterable[RecordBatch]) -> bool:
-    """Whether a batch overlaps none of its neighbours, and precedes none of an earlier leader epoch."""
+    """Whether a batch can stand at its offsets among `neighbours`, other batches of its log.
+
+    Each neighbour must lie wholly before or wholly after the batch. A neighbour after the batch
+    must not have a lower leader epoch, because epochs never fall within a log.
+    """
     return all(
         other.next_offset <= batch.base_offset
         or (
@@ -166,21 +179,25 @@ def review_attempt(
 ) -> tuple[list[bytes], int | None]:
     """Decides which entries of an earlier attempt at the rebuild can stay in their holes.
 
-    The `attempted` entries may have the true offsets, from a backup. They are therefore kept,
-    except for duplicates of `mirrored` entries. But if any passed batch has no valid place among
-    them, the entries of all passed batches are dropped, so that those are placed anew.
+    `attempted` holds the entries that the earlier attempt put into holes. They may have the true
+    offsets, from a backup, so they are normally kept. There are two exceptions:
+
+    - An entry is dropped if the same batch is in `mirrored`.
+    - If any passed batch has no entry within its possible offsets, the entries of all passed
+      batches are dropped. This rebuild then places those batches anew.
 
     Returns:
-        The entries to keep, and the first offset that the attempt may have chosen itself for a kept
-            entry, or None.
+        The entries to keep, and the lowest offset of a kept passed batch, or None if there is none.
+            The earlier attempt may have chosen that offset itself.
     """
     batches = {entry: batch_of(entry) for entry in attempted}
+    # A batch's identity is its producer id, producer epoch and base sequence.
     by_identity = {
         _identity(batch): entry for entry, batch in batches.items() if batch.base_sequence >= 0
     }
     for batch in map(batch_of, mirrored):
-        if retry := by_identity.pop(_identity(batch), None):
-            del batches[retry]
+        if duplicate := by_identity.pop(_identity(batch), None):
+            del batches[duplicate]
     entries_of_passed, are_all_placed = set(), True
     for passed_batch in passed:
         if entry := by_identity.get(_identity(passed_batch.batch)):

@@ -77,7 +77,8 @@ class LogSources:
             segment.rewrite.erased_after and segment.end_offset >= offsets.start
             for segment in self.segments
         ):
-            # Compaction has removed tombstones, so the journal would bring deleted values back.
+            # `erased_after` is set once compaction has removed a tombstone or a marker. The
+            # journal's original batches would then bring deleted values back.
             return False
         reached = offsets.start
         for entry in self.spool.entries(self.key, reached):
@@ -117,9 +118,13 @@ class LogSources:
     def _has_unmirrored(self, offsets: range) -> bool:
         """Whether an undecided batch may hold records of the unreadable segment at `offsets`.
 
-        That is so if the mirror has a hole at these offsets, and an undecided batch's timestamp
-        lies between the highest timestamps before the segment and through its end.
+        The mirror must have a hole at these offsets, and the batch must fit the segment in time.
+        The batch's timestamp must be above those of all earlier segments (`after_ms`), and at most
+        the highest one up to this segment's end (`until_ms`). Its WAL file must also be old enough
+        to precede the segment's copy.
         """
+        # Below `trimmed_offset`, the mirror lacks entries because it released them, which is no
+        # hole.
         first = max(offsets.start, self.trimmed_offset)
         holes = self.spool.gaps(self.key, first, offsets.stop)
         if not holes or holes[0].start >= offsets.stop:
@@ -156,10 +161,11 @@ class LogSources:
         return self.spool.gaps(self.key, self.tiered().released_offset, self.evidence.end_offset)
 
     def _kept_offset(self, tiered: TieredPart) -> int | None:
-        """Returns the first offset of the deleted, untiered records that the journal can keep.
+        """Returns the offset from which the journal can keep deleted records for the trash.
 
-        The records are kept for the trash, and must form an unbroken, readable run up to the log
-        start. Returns None if there is no such run.
+        Records that were deleted before they were tiered lie between the last segment and the log
+        start. The journal keeps only a run of them that is consecutive, has all its WAL files, and
+        reaches the log start. Returns None if there is no such run.
         """
         run_start, reached = None, max(tiered.end_offset, self.evidence.released_offset)
         if reached >= tiered.start_offset:
@@ -169,14 +175,17 @@ class LogSources:
             if batch.base_offset >= tiered.start_offset:
                 break
             if run_start is None or batch.base_offset != reached:
-                run_start = batch.base_offset
+                run_start = batch.base_offset  # A new run begins, at first or after a break.
             if entry[0] == Kind.BATCH and not self._has_wal_file(batch):
-                run_start = None
+                run_start = None  # An unreadable batch breaks the run.
             reached = batch.next_offset
         return run_start if reached >= tiered.start_offset else None
 
     def bounded(self, tiered: TieredPart) -> TieredPart:
-        """Sets the start offset and the kept offset of `tiered` in place, and returns it."""
+        """Completes `tiered` in place with its start offset and `kept_offset`, and returns it.
+
+        `kept_offset` is the first of the deleted records that the journal keeps for the trash.
+        """
         if not self.has_start and tiered.last is not None:
             # The log's start is not recorded, so its first segment defines it.
             all_segments = chain(self.segments, (planned.metadata for planned in self.lacking))
@@ -199,6 +208,9 @@ class LogSources:
         """
         log = LogReplay(self.evidence, tiered, producers, self.files)
         now_ms = time.time_ns() // 1_000_000
+        # With the end 0, only holes before the mirror's last entry are found. Some undecided
+        # batches are known to belong in those holes, because their producer has a later mirrored
+        # batch.
         holes = self.spool.gaps(self.key, tiered.end_offset, 0)
         passed = self.passed() if holes else []
         placement = split_at_log_start(passed, holes, tiered.start_offset)

@@ -75,10 +75,11 @@ class Generation:
     def missing_rounds(self, *, deletable: bool) -> list[range]:
         """Returns the ranges of sequence numbers that are missing before the last round.
 
-        Rounds at or below the floor are deleted once they are tiered, so a gap after such a round
-        is normal. It is included only with `deletable`.
+        A round whose WAL epoch is at or below the floor is deleted once its entries are tiered. So
+        a gap that follows such a round may be normal, and is included only with `deletable`.
         """
         missing = []
+        # The highest sequence number so far, and the WAL epoch of that round.
         reached, reached_epoch = start_of(self.number).sequence, 0
         for first, last, wal_epoch in sorted(self._runs):
             if first > reached + 1 and (deletable or reached_epoch > self.floor):
@@ -95,10 +96,11 @@ class Generation:
             if (round_order := (written.term, written.head.sequence)) >= self._floor_round:
                 self._floor_round, self.floor = round_order, decode_floor(entry)
             return
-        self.is_used |= written.term > SEALING_TERM
+        self.is_used |= written.term > SEALING_TERM  # A coordinator wrote it, and not a rebuild.
         if entry[0] != Kind.NOTICE:  # A notice is about a log of another shard.
             known = self.bounds.setdefault(key, Bounds())
             if entry[0] == Kind.BOUNDS:
+                # Bounds never fall, so each field takes the higher of its two values.
                 self.bounds[key] = Bounds(*map(max, known, Bounds.decode(entry), strict=True))
 
 
@@ -111,16 +113,17 @@ async def read_journal(
 ) -> tuple[dict[int, Generation], int]:
     """Reads the entries of the generation to continue into the spool.
 
-    That is the newest generation that was sealed or may have been used. The generation of a rebuild
-    that was interrupted or found damage is thus skipped until brokers have used it. A repeated
-    rebuild therefore starts from the same objects, and from any that were restored since.
+    Generations are tried from the newest to the oldest, until one is in force: it was sealed, or
+    may have been used. A rebuild that was interrupted or found damage leaves an unsealed
+    generation, which is skipped unless brokers have used it. So a repeated rebuild reads the same
+    mirror objects as the first one, plus any that were restored since.
 
     Args:
         mirror: The cluster's mirror.
         database: The journal in the database, if that belongs to this cluster. It may have rounds
             that cannot be read from the mirror.
-        may_write: Whether to mirror the rounds that only the database has. A repeat needs them, and
-            the rebuild deletes them from the database.
+        may_write: Whether to copy the rounds that only the database has to the mirror. The rebuild
+            deletes those rounds from the database, and a repeated rebuild would need them.
 
     Returns:
         What was read of the generation, by shard, and the number for the next generation. The first
@@ -131,6 +134,8 @@ async def read_journal(
         objects[generation_of(name.last_sequence)].append(name)
     shards = (await database.describe()).shards if database else ()
     database_generation = max((generation_of(shard.head.sequence) for shard in shards), default=0)
+    # The candidates are the mirror's generations, or the database's if the mirror is empty.
+    # Generation 0 is the last resort.
     newest_first = sorted({0, *(objects or [database_generation])}, reverse=True)
     for number in newest_first:
         spool.clear()
@@ -159,11 +164,14 @@ async def read_journal(
 
 
 def _is_in_force(generation: Generation, terms: set[int]) -> bool:
-    """Whether a generation was sealed or may have been used, so that a rebuild must continue it and
-    not an earlier one.
+    """Whether a rebuild must continue this generation, and not an earlier one.
+
+    It must if the generation was sealed, or was or may have been used. `terms` holds the terms in
+    the names of the generation's mirror objects.
     """
-    has_owner = max(terms, default=0) > SEALING_TERM
-    may_have_been_used = has_owner and bool(
+    had_coordinator = max(terms, default=0) > SEALING_TERM
+    # The coordinator's entries may have been in rounds that are damaged or missing.
+    may_have_been_used = had_coordinator and bool(
         generation.damage or generation.missing_rounds(deletable=True)
     )
     return SEALING_TERM in terms or generation.is_used or may_have_been_used
@@ -192,8 +200,9 @@ async def _read_database(
 ) -> None:
     """Adds the rounds in the database to the generation, after the mirror has been read.
 
-    If `mirror` is given, each round that could not be read from it is written to it. `mirrored` is
-    the highest sequence number in the names of the mirror's objects, whether readable or not.
+    If `mirror` is given, each round that only the database could supply is also copied to the
+    mirror. `mirrored` is the highest sequence number in the names of the mirror's objects, whether
+    readable or not.
     """
     last_readable, missing = generation.last_sequence, generation.missing_rounds(deletable=False)
     try:
@@ -203,8 +212,8 @@ async def _read_database(
                 sequence = round_.head.sequence
                 is_only_copy = sequence > last_readable or any(sequence in gap for gap in missing)
                 if mirror is not None and is_only_copy:
-                    # A corrupt object keeps its name, so the copies of its rounds get names with
-                    # another term.
+                    # Up to `mirrored`, a corrupt object may already have the round's usual name.
+                    # `REBUILD_TERM` gives the copy a different name.
                     term = round_.term if sequence > mirrored else REBUILD_TERM
                     name = MirrorObject(round_.wal_epoch, generation.shard, term, sequence)
                     await mirror.put(name, round_.data)

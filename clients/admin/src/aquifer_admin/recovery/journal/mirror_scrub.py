@@ -53,7 +53,9 @@ async def scrub_mirror(
 ) -> list[MirrorDamage]:
     """Returns the missing and unreadable parts of the mirror's current generation.
 
-    Objects of free WAL epochs are ignored. With `shallow`, only the objects' names are read.
+    Each shard is checked for unreadable objects, for gaps in its sequence of rounds, and for WAL
+    epochs that are in use but have no object. Objects of free WAL epochs are ignored. With
+    `shallow`, only the objects' names are read.
     """
     if not (shards := await database.describe()).shards:
         return []
@@ -67,8 +69,9 @@ async def scrub_mirror(
                 by_shard[name.shard].append(name)
         return by_shard
 
-    # A listing may skip an object that is written meanwhile, and include a later one. A gap in the
-    # second listing therefore counts only up to the last round of the first listing.
+    # The mirror is listed twice. A listing can miss an object that is being written, and yet
+    # include a later one, which looks like a gap. All rounds up to the end of the first listing
+    # (`settled_sequence`) were written before the second listing, so only gaps there are real.
     first_listing, names = await listed(), await listed()
     to_check = [name for info in shards.shards for name in names[info.shard]]
     checked = (
@@ -91,6 +94,7 @@ async def scrub_mirror(
         if info.checkpoint_sequence > max(start, settled_sequence):
             gaps.append(range(max(start, settled_sequence) + 1, info.checkpoint_sequence + 1))
         lost = [f"no object has rounds {gap[0]}-{gap[-1]}" for gap in gaps]
+        # The listing must have objects only for epochs that were in use both before and after it.
         lost += _lost_epochs(use.used & use_before.used if use_before else (), names[info.shard])
         details += [name_in_shard(detail, info.shard) for detail in lost]
     return [
@@ -132,6 +136,8 @@ def _gaps(checked: Iterable[_Checked], reached: int, use: EpochUse) -> Iterator[
     gap before an object that was not read is ignored too, since that object's first round is
     unknown.
     """
+    # Each run is an object's first sequence number, whether it is unread, and its name. An unread
+    # object is sorted by its last sequence number instead.
     runs = sorted(
         (
             result.first_sequence or result.name.last_sequence,
@@ -140,7 +146,7 @@ def _gaps(checked: Iterable[_Checked], reached: int, use: EpochUse) -> Iterator[
         )
         for result in checked
     )
-    epoch = 0
+    epoch = 0  # The WAL epoch of the round `reached`.
     for first, is_unread, name in runs:
         if first > reached + 1 and not is_unread and not _has_free(use, epoch, name.wal_epoch):
             yield range(reached + 1, first)
@@ -150,7 +156,8 @@ def _gaps(checked: Iterable[_Checked], reached: int, use: EpochUse) -> Iterator[
 def _has_free(use: EpochUse, first: int, last: int) -> bool:
     """Whether any WAL epoch from `first` through `last` is free.
 
-    Epochs jump at a rebuild, so only the epochs at which a free range can start are tried.
+    The range can be huge, because a rebuild skips many epochs. It is enough to try `first`, and the
+    epoch after each range that is in use.
     """
     starts = (first, *(end + 1 for _, end in use.used))
     return any(use.is_free(epoch) for epoch in starts if first <= epoch <= last)
@@ -159,20 +166,24 @@ def _has_free(use: EpochUse, first: int, last: int) -> bool:
 def _lost_epochs(used: Iterable[tuple[int, int]], names: Sequence[MirrorObject]) -> list[str]:
     """Returns a message for each `used` range of WAL epochs in which the mirror has no object.
 
-    This finds the loss of the oldest objects, which the sequence of rounds cannot tell from their
-    regular deletion.
+    This finds the loss of the oldest objects. The sequence numbers cannot show that loss, because
+    the oldest objects are also deleted in normal operation.
     """
     mirrored_epochs = {name.wal_epoch for name in names}
     return [
         f"no object has the untiered entries of WAL epochs {first}-{last}"
         for first, last in sorted(used)
-        # A range from 0 belongs to no journal chunk: it keeps the files from before an unconfirmed rebuild.
+        # A range that starts at 0 needs no mirror object. It only protects the WAL files from
+        # before a rebuild that is not confirmed yet.
         if first > 0 and not any(first <= epoch <= last for epoch in mirrored_epochs)
     ]
 
 
 def _one_per_key(damages: Iterable[MirrorDamage]) -> list[MirrorDamage]:
-    """Reports each unknown encryption key once, since thousands of objects can need it."""
+    """Returns the damages, with all that name the same unknown encryption key merged into one.
+
+    Thousands of objects can need one key. Any other damage forms a group of its own.
+    """
     groups: dict[object, list[MirrorDamage]] = {}
     for damage in damages:
         groups.setdefault(damage.detail if damage.problem == "unknown_key" else damage, []).append(

@@ -181,7 +181,9 @@ class _Rebuild:
             for topic_id, name in restore.result.trashed_topics.items()
         }
         self._names = dict(zip(ids, restore.result.topics, strict=True)) | trashed
+        # Each log in the manifest, including those in the trash, starts with the manifest's values.
         for log in (*restore.result.known_logs, *restore.result.trashed_logs):
+            # None means that the topic leaves its timestamp type to the brokers.
             has_append_time = log.timestamp_type == "LogAppendTime" if log.timestamp_type else None
             self._logs[_key_of(log.topic_id, log.partition)] = Evidence(
                 manifest_epoch=log.leader_epoch,
@@ -203,8 +205,8 @@ class _Rebuild:
                 is_compacted=log.is_compacted,
             )
         self._with_start = set(self._logs)
-        # All restored topics may have logs: one that is not coordinated in the manifest and appears
-        # in the journal has been converted since. A topic in the trash keeps its logs too, but
+        # Any restored topic may have logs in the journal, because it may have been converted since
+        # the manifest. Topics are tracked by id, because a topic in the trash keeps its logs while
         # another topic may have its name.
         self._restored = frozenset([*ids, *trashed])
         self._ignored = (
@@ -248,9 +250,11 @@ class _Rebuild:
         self._add_segments(segments)
         self._add_lacking_segments(lacking)
         await self._name_topics()
-        # A cluster that runs beside a rehearsal has tiered more since the segments were listed.
+        # During a rehearsal the cluster still runs, and may have tiered more since the segments
+        # were listed. So the segments of each topic that has a gap are listed again.
         for name in sorted({self._name(key) for key in self._logs if self._sources(key).gaps()}):
             self._add_segments(await list_segments(name))
+        # A shard whose logs have segments was in use, so its mirror should not be empty.
         for shard in sorted(set(map(shards.shard_of, self._segments))):
             if shards.generation_of(shard).is_empty:
                 mirror = name_in_shard("the mirror", shard)
@@ -262,8 +266,8 @@ class _Rebuild:
     async def write(self, shards: LogShards, *, keep_stale: bool) -> RebuiltJournal:
         """Replays each log, and writes the new generation unless this is a dry run.
 
-        The generation is sealed, so that no repeat can replace it, only if there was no damage and
-        no stale batch was left out.
+        Sealing the generation prevents a repeated rebuild from replacing it. It is sealed only if
+        there was no damage and no stale batch was left out.
         """
         writer = None
         # The version is 0 unless the restore has really run.
@@ -285,10 +289,12 @@ class _Rebuild:
                 await writer.begin_shard(shard)
             generation = shards.generation_of(shard)
             stale = StaleBatches(self._spool, generation, self._files, self._wal)
+            # The tiered states of a page of logs are read in parallel. The replays run one by one.
             while page := list(islice(shard_keys, _AT_ONCE)):
                 for key, (tiered, producers) in zip(
                     page, await in_parallel(map(self._read_tiered_state, page)), strict=True
                 ):
+                    # With `keep_stale`, the log is judged as not compacted, so no batch is stale.
                     checks_for_stale = self._logs[key].is_compacted and not keep_stale
                     verdicts = await stale.judge(key, is_compacted=checks_for_stale)
                     await self._replay(
@@ -302,7 +308,8 @@ class _Rebuild:
                     advance(1)
         self._result.partitions.sort(key=lambda log: (log.topic, log.topic_id, log.partition))
         if writer is not None:
-            # A repeat must still be able to keep the stale batches.
+            # The operator may want to repeat the rebuild with `keep_stale`, which a seal would
+            # prevent.
             has_stale = any(partition.stale_files for partition in self._result.partitions)
             recent = (file.id for file in self._files.above(shards.lowest_floor))
             await writer.finish(
@@ -369,21 +376,25 @@ class _Rebuild:
                     self._spool.add_batch(key, batch, file.created_ms)
 
     def _apply_hand_overs(self) -> None:
-        """Sets the initial bounds of the topics that became coordinated after the manifest.
+        """Sets the initial bounds of the topics that were converted since the manifest was written.
 
         A hand-over is the stored record of such a conversion. It has the bounds with which each log
         started in the journal.
         """
         self._result.damage += self._restore.damage
-        converted = set(map(_topic_of, self._logs.keys() - self._manifest_shards.keys()))
+        # The ids of the topics that have a log which the manifest lacks.
+        new_topic_ids = set(map(_topic_of, self._logs.keys() - self._manifest_shards.keys()))
         for where, log in latest_logs(self._restore.hand_overs).items():
-            if where.topic_id in converted:
+            if where.topic_id in new_topic_ids:
                 self._names.setdefault(where.topic_id, where.topic)
                 self._with_start.add(key := log_key(where.topic_id, where.partition))
                 self._raise_bounds(key, Bounds(log.leader_epoch, log.start_offset, log.end_offset))
 
     def _add_segments(self, segments: Iterable[Segment]) -> None:
-        """Adds the segments of the topics that are being rebuilt, and raises their leader epochs."""
+        """Adds each segment to its log, and raises the log's leader epoch to the segments' highest.
+
+        Segments of topics that have no log in this rebuild are skipped.
+        """
         topic_ids = {str(_topic_of(key)) for key in self._logs}
         for (topic, id_text, partition), adjacent in groupby(segments, partition_key):
             if id_text in topic_ids:
@@ -409,10 +420,12 @@ class _Rebuild:
                 self._raise_bounds(key, Bounds(epoch, released_offset=segment.offsets.stop))
 
     async def _name_topics(self) -> None:
-        """Finds the names of the topics that are newer than the manifest, in their WAL files' footers.
+        """Names the topics that are newer than the manifest, and drops the logs of unwanted ones.
 
-        If several topics have one name, only the one that was written last is kept. The new logs of
-        the others, and of topics whose name cannot be found, are dropped.
+        A missing name is read from the footer of a WAL file of the topic. Several topics can claim
+        one name, if it was deleted and created again. Then the topic that was written last wins.
+        The new logs of the losers are dropped, as are those of topics whose name cannot be found.
+        Restored topics are always kept.
         """
         new_logs = [key for key in self._logs if key not in self._manifest_shards]
         for key in new_logs:
@@ -422,8 +435,9 @@ class _Rebuild:
                 with suppress(CorruptDataError, RemoteResourceNotFoundError):
                     for where in await self._wal.partitions(file):
                         self._names.setdefault(where.topic_id, where.topic)
-                    break
+                    break  # One readable footer is enough.
         restored = self._restored
+        # The claimants are the logs of the topics that have a name and were not restored.
         claimants = [key for key in new_logs if _topic_of(key) in self._names]
         claimants = [key for key in claimants if _topic_of(key) not in restored]
         # An earlier attempt may have restored a later topic of the same name, so known logs
@@ -466,8 +480,10 @@ class _Rebuild:
     async def _read_tiered_state(self, key: LogKey) -> tuple[TieredPart, ProducerState]:
         """Returns a log's tiered part, and the state of its producers at the end of that part.
 
-        Gaps in the mirror are first filled from the database. If the journal can recover more
-        records by taking over at a gap between segments, the tiered part ends at that gap.
+        This also changes the spool: gaps in the mirror are first filled from the database.
+
+        The tiered part normally ends with the last segment. It ends earlier, at a gap between
+        segments, if the journal has records of that gap and can serve everything after it.
         """
         log = self._sources(key)
         if self._database is not None and (gaps := log.gaps()):
@@ -477,11 +493,12 @@ class _Rebuild:
             producers = await read_producers(self._storage, tiered)
         except (CorruptDataError, RemoteResourceNotFoundError) as error:
             damage = f"its producers are unknown: {error.message}"
+        # Stand-ins are new WAL files with batches from segments. A rehearsal cannot write them.
         stand_ins = None if self._restore.read_only else self._stand_ins()
         if ending_at_gap := await take_over(
             self._storage, self._wal, log, tiered, producers, stand_ins=stand_ins
         ):
-            return ending_at_gap
+            return ending_at_gap  # The shorter tiered part, and the producers at its end.
         if damage:
             self._note_damage(key, damage)
         return tiered, producers
@@ -493,13 +510,15 @@ class _Rebuild:
     async def _fill(self, database: JournalStore, key: LogKey, gaps: Sequence[range]) -> None:
         """Fills a log's gaps with entries from the journal chunks (runs of entries) in the database.
 
-        Even the chunks of an old backup are valid. But a chunk that is newer than the mirror comes
-        from an earlier attempt at the rebuild, which may have chosen offsets itself, so its entries
-        are reviewed before they are added.
+        The entries of a chunk are trusted, even if the database is an old backup. The exception is
+        a chunk that is newer than the mirror. An earlier attempt at the rebuild wrote that chunk,
+        and may have chosen offsets itself. Its entries are collected in `attempted`, and are added
+        only after a review.
         """
         attempted: list[bytes] = []
         for gap in gaps:
             offset = gap.start
+            # The first two entries from just before the gap; normally those on both sides of it.
             neighbours = list(map(batch_of, islice(self._spool.entries(key, offset - 1), 2)))
             while offset < gap.stop and (chunks := await database.chunks({key: offset})):
                 for chunk in chunks:
@@ -511,6 +530,8 @@ class _Rebuild:
                         self._spool.add_entries(0, ((key, entry) for entry in new))
                 offset = chunks[-1].end_offset
         if attempted:
+            # These undecided batches belong in a gap, since their producer has a later mirrored
+            # batch.
             passed = [
                 each for each in self._sources(key).passed() if each.end_offset > gaps[0].start
             ]
@@ -531,8 +552,8 @@ class _Rebuild:
     ) -> None:
         """Replays one log, passes it to the writer if there is one, and adds it to the result.
 
-        `verdicts` says what to do with overtaken batches, and `lacks_rounds` that the shard's
-        mirror is damaged.
+        `verdicts` says whether to append or leave out each undecided batch that later batches have
+        overtaken. `lacks_rounds` says that the shard's mirror is damaged.
         """
         sources = self._sources(key)
         log, entries = sources.replay(tiered, producers, verdicts)
@@ -547,8 +568,8 @@ class _Rebuild:
         gaps = without(log.gaps, self._logs[key].accepted)
         for text in (*(f"offsets {offsets_text(gap)} are missing" for gap in gaps), *log.damage):
             self._note_damage(key, text)
-        # Nothing tells a deleted batch of a lost round from an acknowledged one that the mirror
-        # never had, so both are kept.
+        # An appended batch may be a deleted one, whose entry was in a lost round. It looks exactly
+        # like an acknowledged batch that was never mirrored, so it is kept, with a warning.
         if lacks_rounds and log.appended and sources.lacks_deleted(tiered):
             self._note_damage(
                 key, f"offsets {offsets_text(log.appended)} may have records that were deleted"

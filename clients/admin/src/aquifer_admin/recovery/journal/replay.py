@@ -151,7 +151,8 @@ class LogReplay:
         """Replays the mirrored entries after the tiered part, and yields those that the journal needs.
 
         The entries keep their offsets, also after a gap. `placement` has the undecided batches that
-        may fill gaps, whose new entries are yielded too.
+        belong in gaps. Its live batches get new entries there, which are yielded too. Its deleted
+        batches were below the log start, and are left out.
         """
         log_start = self._tiered.start_offset
         self._placement = placement or Placement()
@@ -164,6 +165,7 @@ class LogReplay:
             if batch.base_offset < self.end_offset:
                 continue  # The entry contradicts a segment. The rest of its offsets are a gap.
             yield from self._skip_to(batch.base_offset)
+            # From this offset on, an earlier attempt at the rebuild may have chosen the order.
             if batch.base_offset == self._evidence.uncertain_from:
                 self._note_reordering(batch.base_offset)
             entry = (
@@ -172,6 +174,7 @@ class LogReplay:
                 else mirrored_entry
             )
             self._append(entry)
+            # The journal needs no entry for released offsets, which are tiered or deleted.
             if self.end_offset > self._tiered.released_offset:
                 self._check(entry, batch)
                 yield entry
@@ -190,9 +193,12 @@ class LogReplay:
         epoch, so that consumers that have read beyond the mirror notice the change.
 
         No marker follows an appended transactional batch, because the outcome of its transaction is
-        unknown. `verdicts` marks the batches that would undo later writes. If the mirror has a gap
-        in this log, any of them may have been acknowledged, so only fully superseded ones are left
-        out.
+        unknown.
+
+        `verdicts` marks the batches that would undo later writes to a compacted topic. A
+        `SUPERSEDED` batch is left out, because later writes have all its keys. A `LEAVE_OUT` batch
+        is left out only if the mirror has no gap in this log, because otherwise it may have been
+        acknowledged.
         """
         # The mirror is whole if no gap reaches beyond the tiered part.
         is_whole = not without(self.gaps, [range(self._tiered.end_offset)])
@@ -214,6 +220,7 @@ class LogReplay:
             can_leave_out = verdict is Verdict.SUPERSEDED or (
                 verdict is Verdict.LEAVE_OUT and is_whole
             )
+            # A batch that had offsets before a database failover was acknowledged, and must stay.
             if can_leave_out and not stored.was_accepted:
                 self.stale.append(coordinates.file)
                 continue
@@ -225,10 +232,11 @@ class LogReplay:
             self._note_overtaken(range(first, self.end_offset), verdict)
             yield entry
         if self.gaps and self._last_end < self.gaps[-1].stop == self.end_offset:
-            # A broker's view of the log ends with its last entry, so a final gap needs one.
+            # The log ends with a gap. A broker takes the log's end from its last entry, so a
+            # padding marker is put at the gap's last offset.
             yield Marker.padding(self.end_offset - 1, epoch).encode()
-        # The coordinator expires a producer by the time of its last append, which a record's own
-        # timestamp does not tell.
+        # The coordinator expires a producer by the time of its last append. Without `LogAppendTime`
+        # the batches do not show that time, so every producer counts as having appended just now.
         if not self._has_append_time:
             stamped = with_timestamp(self.producers.to_snapshot(), now_ms)
             self.producers = ProducerState.from_snapshot(self.producers.map_end_offset, stamped)
@@ -258,12 +266,14 @@ class LogReplay:
     def _outcome(self, producer: ProducerEntry) -> bool | None:
         """Returns whether a transaction that is open at the mirror's end committed; None if unknown.
 
-        The answer comes from the manifest's decisions, or else from the producer state of the last
-        segment. A matching decision also updates the producer's coordinator epoch.
+        The answer comes from the transaction outcomes in the manifest (`decisions`), or else from
+        the producer state of the last segment. A matching decision also updates the producer's
+        coordinator epoch. The outcome is unknown if a gap may hide an abort marker of the producer.
         """
         if producer.producer_id in self._maybe_aborted:
             return None
-        # A decision applies only if the replay would have seen its marker, had there been one.
+        # A decision's marker, if it was written, is at or after `decided_from`. Unless the replay
+        # has seen all markers from there on, the decision may belong to an earlier transaction.
         if self._known_from <= self._evidence.decided_from:
             for decision in self._evidence.decisions:
                 if decision.producer_id == producer.producer_id and decision.decides(
@@ -285,12 +295,14 @@ class LogReplay:
                 continue
             aborts = self._evidence.displaced_aborts.get(producer.producer_id, ())
             if (
+                # The transaction began before the decision, and all its batches were replayed.
                 txn_start < notice.end_offset <= mirrored_end
-                # A marker gets the same epoch checks, which refuse a former coordinator.
+                # These are the epoch checks of any marker. They refuse a former coordinator.
                 and notice.batch_epoch <= producer.epoch <= notice.producer_epoch
                 and notice.coordinator_epoch >= producer.coordinator_epoch
                 # If a gap hides the transaction's marker, the notice may be of the next one.
                 and producer.producer_id not in self._maybe_aborted
+                # A commit must not include records whose abort marker was lost in a failover.
                 and not (notice.commit and any(txn_start < offset for offset in aborts))
             ):
                 identity = notice.producer_id, notice.producer_epoch, notice.coordinator_epoch
@@ -326,6 +338,7 @@ class LogReplay:
             # The replay skips deleted offsets, so the producer state from before them is outdated.
             self.producers = ProducerState()
         if offset > log_start:
+            # The first batch to place may begin `overhang` offsets below the log start.
             self.end_offset = max(self.end_offset, log_start - self._placement.overhang)
             yield from self._fill(offset)
         if gap := range(max(self.end_offset, log_start), offset):
@@ -333,19 +346,21 @@ class LogReplay:
         for producer in self._open_producers():
             if (
                 producer.txn_committed is None
-                or self.end_offset == offset
+                or self.end_offset == offset  # No offset is left for a marker.
                 or producer.producer_id in self._maybe_aborted
             ):
                 self._maybe_aborted.add(producer.producer_id)
             else:
+                # The marker's time is unknown, which -1 stands for.
                 yield self._end(producer, self._last_epoch, -1, commit=producer.txn_committed)
         self.end_offset = self._known_from = offset
 
     def _fill(self, end_offset: int) -> Iterator[bytes]:
-        """Places the undecided batches that can have been in the gap before `end_offset`.
+        """Puts undecided batches into the gap between the log's current end and `end_offset`.
 
-        Yields their entries. The original order among producers is unknown, so consumer groups are
-        rewound to the start of the gap.
+        Yields their entries. A batch is placed if the whole gap lies within its possible offsets,
+        it is no duplicate, and there is room for it. The original order among producers is unknown,
+        so consumer groups are rewound to the start of the gap.
         """
         blocked_producers = set()
         for candidate in self._placement.live:
@@ -354,9 +369,8 @@ class LogReplay:
             if not (can_be_here and self._is_new(batch)) or batch.producer_id in blocked_producers:
                 continue
             if first + candidate.size > end_offset:
-                blocked_producers.add(
-                    batch.producer_id
-                )  # Its later batches must not pass this one.
+                # The batch has no room, and its producer's later batches must not come before it.
+                blocked_producers.add(batch.producer_id)
             else:
                 self._note_reordering(first)
                 self._handled_placeholders.add(candidate.stored.placeholder)
@@ -381,6 +395,8 @@ class LogReplay:
         producer = self.producers.peek(marker.producer_id)
         txn_start = None if producer is None else producer.txn_first_offset
         aborts = self._evidence.displaced_aborts.get(marker.producer_id, [])
+        # An abort marker may be lost in a gap, or a database failover may have displaced it from
+        # within this transaction's offsets.
         maybe_aborted = marker.producer_id in self._maybe_aborted or (
             txn_start is not None and any(txn_start < offset <= marker.offset for offset in aborts)
         )
@@ -401,13 +417,14 @@ class LogReplay:
         """
         batch = RecordBatch(stored.placeholder)
         try:
+            # `check` returns None unless the batch is a duplicate.
             is_admitted = self.producers.check(batch, AppendOrigin.CLIENT) is None
         except InvalidTxnStateError:
             # The marker between two transactions was not mirrored, so both stay open as one.
             is_admitted = batch.is_transactional
         except ProducerError as error:
-            # The producer's earlier batches may have been in a gap. So may a marker, which is why
-            # a transactional batch is not admitted.
+            # A skipped sequence number is excused if the producer's earlier batches may be lost in
+            # a gap. A transactional batch is not excused, because the gap may also hide a marker.
             is_admitted = (
                 isinstance(error, OutOfOrderSequenceError)
                 and not (is_whole or batch.is_transactional)
@@ -440,8 +457,13 @@ class LogReplay:
             self._has_append_time = batch.timestamp_type is TimestampType.LOG_APPEND_TIME
 
     def _check(self, entry: bytes, batch: RecordBatch) -> None:
-        """Updates the rewind offset, the timestamps and the unreadable offsets for an appended entry."""
-        # An earlier rebuild may have assigned this batch's offsets.
+        """Updates the rewind offset, the timestamps and the unreadable offsets for a new entry.
+
+        A batch is unreadable if its WAL file is missing, unless an operator has accepted its loss.
+        """
+        # A rebuild raises the leader epoch by at least `EPOCH_GAP`. So a batch with such an epoch
+        # may have got its offsets from a rebuild after the manifest, which makes group offsets
+        # doubtful.
         may_follow_rebuild = (
             batch.partition_leader_epoch >= self._evidence.manifest_epoch + EPOCH_GAP
         )

@@ -34,13 +34,15 @@ class LogShards:
         # A shard other than the first acknowledges nothing until its first round is mirrored
         # (rule J8), so one with an empty mirror was never used.
         self._used_shards = [shard for shard in generations if not generations[shard].is_empty]
+        # A log whose shard is unknown may have been in any used shard, so it gets the lowest floor.
         self._default_floor = min(map(self._floor, {FIRST_SHARD, *self._used_shards}))
         self.lowest_floor = min([self._default_floor, *map(self._floor, set(known.values()))])
 
     def shard_of(self, key: LogKey) -> int:
         """Returns the shard of a rebuilt log.
 
-        A log that nothing names gets any, because the new generation has all its entries.
+        If neither the manifest nor the mirror names a shard, one is chosen by the partition number.
+        Any shard will do, because the new generation has all the log's entries.
         """
         if named := self._shards_by_log.get(key):
             return named[0]

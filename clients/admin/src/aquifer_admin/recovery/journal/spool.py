@@ -107,6 +107,7 @@ class Spool:
             else:
                 batch = batch_of(entry)
                 is_batch = entry[0] == Kind.BATCH
+                # A marker is in no WAL file, so it has no coordinates. `entry[1:]` omits the kind.
                 batch_identity = _identity(encoded_coordinates(entry[1:])) if is_batch else None
                 with_offsets.append(
                     (key, batch.base_offset, term, batch.last_offset, batch_identity, entry)
@@ -144,6 +145,7 @@ class Spool:
             (key,),
         ).fetchall()
         for index, (term, _) in enumerate(first_offset_by_term[:-1]):
+            # This term loses its entries from the lowest offset that any later term has assigned.
             reassigned_from = min(offset for _, offset in first_offset_by_term[index + 1 :])
             rows = "FROM entry WHERE key = ? AND term = ? AND last_offset >= ?"
             yield from self._column(

@@ -70,12 +70,14 @@ class StaleBatches:
     ) -> None:
         """Prepares to judge the logs of the shard whose mirror was read into `generation`."""
         self._lacks_rounds = bool(generation.damage)
-        self._terms = first_epochs = generation.first_epochs
+        self._terms = first_epochs = generation.first_epochs  # Term -> its first WAL epoch.
         self._spool = spool
         self._files = files
         self._wal = wal
-        owners = sorted(term for term in first_epochs if term > SEALING_TERM)
-        self._takeovers = {term: first_epochs[term] for term in owners[1:]}
+        # The terms up to `SEALING_TERM` are a rebuild's. The first coordinator took over from
+        # nobody.
+        coordinator_terms = sorted(term for term in first_epochs if term > SEALING_TERM)
+        self._takeovers = {term: first_epochs[term] for term in coordinator_terms[1:]}
 
     async def judge(self, key: LogKey, *, is_compacted: bool) -> dict[Coordinates, Verdict]:
         """Returns a verdict for each overtaken batch of a log, by its place in its WAL file.
@@ -85,17 +87,21 @@ class StaleBatches:
         overtaken, producers_with_kept_batch = self._overtaken(key)
         verdicts: dict[Coordinates, Verdict] = {}
         keys_by_offset: dict[int, AbstractSet[bytes | None]] = {}
-        # A producer's later batch is refused without its earlier ones, so the last is judged first.
+        # If a producer's batch is kept, its earlier batches must be kept too, or the sequence check
+        # would refuse it. So the batches are judged from the last to the first.
         for batch, overtakers in reversed(overtaken):
             coordinates, producer = coordinates_of(batch), (batch.producer_id, batch.producer_epoch)
             batch_keys = await self._keys(batch) if is_compacted else frozenset()
-            overwritten: set[bytes | None] = set()
+            overwritten: set[bytes | None] = set()  # The batch's keys that later batches have too.
             if batch_keys:
                 for newer in overtakers:
                     if (offset := newer.batch.base_offset) not in keys_by_offset:
                         keys_by_offset[offset] = await self._keys(newer.batch) - {None}
                     overwritten |= batch_keys & keys_by_offset[offset]
             is_superseded = bool(batch_keys) and overwritten == batch_keys
+            # Leaving a batch out is safe if compaction would remove all its records. It is also
+            # safe if the batch was never acknowledged: an undamaged mirror lacks it, and has a
+            # batch from after its broker's restart.
             can_leave_out = is_superseded or (
                 not self._lacks_rounds
                 and any(_is_restart(other.file, coordinates.file) for other in overtakers)
@@ -126,7 +132,11 @@ class StaleBatches:
 
         @lru_cache(maxsize=_CACHED_FILES)
         def newer_than(file: WalFileId) -> list[_Placed]:
-            # One broker process numbers its files. Files of different ones are ordered by time.
+            """Returns the placed batches whose WAL files exist and are newer than `file`.
+
+            Files of the same broker process are compared by their sequence numbers. Files of
+            different processes are compared by their creation times.
+            """
             time_ms = self._files[file].created_ms
             return [
                 other
@@ -166,6 +176,8 @@ class StaleBatches:
                     open_transactions[batch.producer_id].append(_Placed(term, file, batch))
                 else:
                     yield _Placed(term, file, batch)
+        # These transactions have no marker in the mirror. A notice belongs to one of them if the
+        # transaction began before the notice's end offset.
         if open_transactions:
             for notice in self._spool.notices(key):
                 batches = open_transactions.get(notice.producer_id)
@@ -173,16 +185,22 @@ class StaleBatches:
                     yield from open_transactions.pop(notice.producer_id)
 
     def _has_overtaken(self, placed: _Placed, file: WalFileId, batch: RecordBatch) -> bool:
-        """Whether `placed` overtook `batch`, which is in the older WAL file `file`.
+        """Whether the mirrored batch `placed` overtook `batch`, which is in the older `file`.
 
-        That means that `batch` would have been committed first if its broker had still been trying.
+        A working broker keeps asking for its batches to be committed, so `batch` should have come
+        first. But two batches that were written close together can be committed in either order.
+        So this needs a sign that the broker of `batch` had stopped asking: `placed` is much newer,
+        or came after a change of coordinator or a restart of that broker. If the mirror is damaged,
+        weaker signs are enough.
         """
         term, placed_file = placed.term, placed.file
         if placed_file.epoch < file.epoch:
             return False
+        # `file` is from no later than the WAL epoch in which the coordinator of `placed` took over.
         placed_after_takeover = file.epoch <= self._takeovers.get(term, -1)
         lead_ms = self._files[placed_file].created_ms - self._files[file].created_ms
-        # A copy of the bucket may have new creation times, so those are never the only evidence.
+        # A copy of the bucket may have new creation times. So the WAL epochs or the records'
+        # timestamps must confirm the lead.
         placed_much_later = lead_ms >= _SILENCE_MS and (
             placed_file.epoch > file.epoch
             or placed.batch.max_timestamp_ms - batch.max_timestamp_ms >= _SILENCE_MS

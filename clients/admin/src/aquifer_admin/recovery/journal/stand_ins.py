@@ -72,8 +72,9 @@ class StandIns:
     async def store(self, offset: int) -> None:
         """Writes the planned files that have a batch at or after `offset`, unless this is a dry run.
 
-        The batches are read from their segments again, to bound the memory. A file's name is a
-        digest of its content, so another name means that the segment has changed.
+        A plan keeps only the batches' base offsets, to save memory, so the batches are read from
+        their segments again. A file's name is a digest of its content. If the batches give a name
+        other than the planned one, the segment has changed.
         """
         if self._is_dry:
             return

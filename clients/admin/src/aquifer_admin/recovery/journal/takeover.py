@@ -49,8 +49,10 @@ async def take_over(
 ) -> tuple[TieredPart, ProducerState] | None:
     """Looks for a gap between segments at which the journal should take over the log.
 
-    A gap qualifies if the log then has more records than with the `usual` tiered part, and loses
-    nothing. The search adds entries to the log's spool.
+    The `usual` tiered part extends to the last segment, so the records of its gaps are lost. For
+    each gap, this tries a shorter part that ends at the gap, and compares trial replays of both. A
+    gap qualifies if the shorter part recovers more records and loses nothing. The search adds
+    entries to the log's spool.
 
     Args:
         producers: The producer state at the end of the `usual` part.
@@ -67,9 +69,11 @@ async def take_over(
             producers_at_gap = await read_producers(storage, shorter_part)
         except CorruptDataError, RemoteResourceNotFoundError:
             continue
+        # The producer state may know the offsets of some undecided batches in the gap.
         _place_remembered(log, gap, producers)
         later_offsets = _offsets_of(_later_segments(log, gap.start))
         entries = log.spool.entries(log.key, gap.start)
+        # These entries replace the segments after the gap, so the replay must keep all of them.
         later_entries = {
             entry
             for entry in entries
@@ -84,12 +88,16 @@ async def take_over(
 
 
 def _with_leading_gap(log: LogSources, part: TieredPart, producers: ProducerState) -> TieredPart:
-    """Returns `part`, extended over the start of the gap if the journal has no entries for that.
+    """Returns `part`, extended up to the journal's first entry if a gap lies between the two.
 
-    The journal lacks them once the oldest WAL files are deleted. Brokers would otherwise tier those
-    offsets as empty, and the missing segment could not fill them later. After such a gap brokers
-    restart without any producer state, so the part is not extended if a transaction is open.
+    For example, the segments end at offset 100, and the journal starts at 150 because its oldest
+    WAL files are deleted. The part is then extended to 150. Otherwise brokers would tier offsets
+    100 to 149 as empty, and the missing segment could not fill them later.
+
+    Brokers start without any producer state after such a gap. So the part is not extended if a
+    transaction is open.
     """
+    # `replay` returns the replay and its entries, of which only the first entry is needed.
     first_replayed = batch_of(next(log.replay(part, deepcopy(producers))[1]))
     if first_replayed.base_offset <= part.released_offset or any(producers.open_transactions()):
         return part
@@ -137,10 +145,13 @@ class _Result(NamedTuple):
     def improves_on(self, usual: Self, tiered: set[bytes]) -> bool:
         """Whether this replay puts batches into a gap, and is otherwise no worse than the `usual` one.
 
-        `tiered` holds the entries of the segments after the gap, which must all survive. The
-        transactions are compared because a hole may hide an abort, so a replay across it can turn a
-        commit into an abort, or leave the outcome open.
+        `tiered` holds the entries that replace the segments after the gap, which must all survive.
+        The tail must keep its batches, except for those that have moved into the gap.
+
+        Transactions must also end the same way, and no more of them may stay open. A hole may hide
+        an abort, so a replay across it can turn a commit into an abort, or leave the outcome open.
         """
+        # The batches that this replay has put into the gap.
         filled = {coordinates_of(batch_of(e)) for e in self.head - tiered if e[0] == Kind.BATCH}
         return (
             bool(filled)
@@ -164,6 +175,8 @@ def _place_remembered(log: LogSources, gap: range, producers: ProducerState) -> 
         remembered = producer.find_duplicate(batch.producer_epoch, *sequences) if producer else None
         if remembered is None or remembered.first_offset not in gap:
             continue
+        # The batch is placed only if no entry has its offsets. It takes the next entry's leader
+        # epoch, and also that entry's timestamp type unless the topic configures one.
         following = batch_of(next(log.spool.entries(log.key, remembered.first_offset)))
         if following.base_offset > remembered.last_offset:
             configured_append_time = log.evidence.log_append_time
@@ -190,10 +203,10 @@ def _offsets_of(segments: Iterable[Segment]) -> list[range]:
 async def _serves_later_segments(
     storage: Storage, wal: StoredFiles, log: LogSources, gap: range, stand_ins: StandIns | None
 ) -> bool:
-    """Adds entries for the segments after a gap, and returns whether the journal can replace them.
+    """Adds journal entries for the batches in the segments after a gap.
 
-    It cannot if no segment follows the gap, or if a finished segment at or after the gap is
-    unreadable.
+    Returns whether the journal can then serve all offsets of those segments. Returns False at once
+    if no segment follows the gap, or if a finished segment at or after the gap is unreadable.
     """
     later = _later_segments(log, gap.start)
     if not later or any(each.is_finished and each.offsets.stop > gap.start for each in log.lacking):
@@ -208,9 +221,10 @@ async def _serves_later_segments(
 def _is_worth_filling(log: LogSources, gap: range, next_copied_ms: int, decided_ms: int) -> bool:
     """Whether the journal has enough of a gap's records to justify stand-in files.
 
-    Once a part of a gap is tiered again, the missing segment cannot fill what follows that part. An
-    old gap has lost its WAL files to regular deletions, and its segment is likely to return from a
-    backup, so the journal must have all of it. For a recent gap, any batch is enough.
+    Filling only a part of a gap has a cost: once that part is tiered again, the missing segment
+    cannot fill the offsets after it. An old gap's segment is likely to return from a backup, and
+    its WAL files are normally deleted. So an old gap is filled only if the journal has all its
+    records. A recent gap is filled if the journal has any batch for it.
 
     Args:
         next_copied_ms: When the segment after the gap was copied.
@@ -231,9 +245,12 @@ async def _restore_entries(
 ) -> None:
     """Adds an entry for each batch of the ordered `segments` that the journal cannot serve yet.
 
-    The entry is a marker, or points to the same batch in a WAL file, or else to a new stand-in. The
-    work stops at the first batches for which no stand-in is possible.
+    A transaction marker becomes a marker entry. Any other batch is looked for among the undecided
+    batches in WAL files. If it is not there, it is copied into a stand-in. The function returns
+    early at the first page that needs a stand-in and cannot get one.
     """
+    # A likeness is the header fields that a batch shares with its placeholder. It narrows the
+    # search.
     placeholders_by_likeness: defaultdict[tuple[int, ...], list[bytes]] = defaultdict(list)
     for undecided in log.spool.undecided(log.key):
         placeholders_by_likeness[_likeness(RecordBatch(undecided.placeholder))].append(
@@ -251,7 +268,8 @@ async def _restore_entries(
                     without_file.append(batch)
             if not without_file:
                 continue
-            # A rewrite may have changed the batches, or left offsets out.
+            # Only a producer's original batches get a stand-in. A rewrite may have changed the
+            # batches, or left offsets out.
             is_original = not (
                 segment.rewrite.generation or any(each.is_control for each in without_file)
             )

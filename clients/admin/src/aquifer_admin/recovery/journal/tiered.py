@@ -57,12 +57,15 @@ class TieredPart:
 
     @property
     def released_epoch(self) -> int:
-        """The leader epoch of the record before `released_offset`; -1 if that record is deleted."""
+        """The leader epoch of the record before `released_offset`; -1 if that record is deleted.
+
+        If the part ends with a gap, the epoch of the journal's first entry is used instead.
+        """
         if self.resumed_at:
             return self.resumed_at.epoch
         if self.last is None or self.end_offset <= self.start_offset:
             return -1
-        starts = self.last.segment_leader_epochs
+        starts = self.last.segment_leader_epochs  # Leader epoch -> its first offset.
         return max(epoch for epoch in starts if starts[epoch] < self.end_offset)
 
 
@@ -99,14 +102,16 @@ def with_awaited(
     has_journal: Callable[[range], bool],
     has_any: Callable[[range], bool],
 ) -> TieredPart:
-    """Returns the tiered part of a log, with places reserved for segments whose data is missing.
+    """Returns the tiered part of a log, with offsets reserved for segments whose data is missing.
 
-    The records of such an awaited segment can be read as soon as its data arrives. A segment of
-    `lacking` is awaited if metadata already serves it, if it lies within the part, or if it
-    continues the part and the journal has nothing at its offsets.
+    Such a segment is called awaited. Its records can be read as soon as its data arrives. A segment
+    that metadata already lists as finished is always awaited. A segment whose data may still arrive
+    (`Action.AWAIT`) is awaited if it lies within the part, or if it continues the part and the
+    journal has nothing at its offsets. No segment below the log start is awaited.
 
     Args:
         segments: The readable segments.
+        lacking: The segments that cannot be read.
         start_offset: Earlier records are known to be deleted.
         has_journal: Whether the journal can serve all these offsets.
         has_any: Whether the journal can serve any of these offsets.
@@ -122,6 +127,7 @@ def with_awaited(
             reached = max(reached, offsets.stop)
     if not awaited:
         return part
+    # The part must reach the last awaited segment, so the journal may not take over at any gap.
     part = find_tiered_part(
         [*segments, *(planned.metadata for planned in awaited)], start_offset, lambda _: False
     )

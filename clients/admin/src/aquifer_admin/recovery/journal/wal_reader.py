@@ -20,9 +20,12 @@ def writer_of(file: WalFileId) -> tuple[int, int]:
 def in_order_of_arrival(files: Iterable[WalFile]) -> list[WalFile]:
     """Returns WAL files sorted by the time at which the store received them.
 
-    One broker's uploads overlap, so each file counts as no older than the broker's previous file.
-    That keeps the order in which the broker filled them. A file whose upload was repeated has two
-    names, which share `previous_original`, and both get the earlier time.
+    The files of one broker process keep the order in which the process filled them. Its uploads
+    overlap and can finish out of order, so a file counts as no older than the process's previous
+    file.
+
+    A file whose upload was repeated is stored under two names with the same `original`. Both names
+    get the earlier time.
     """
     timed_files = []
     previous_writer, previous_original, arrival_ms = None, None, 0

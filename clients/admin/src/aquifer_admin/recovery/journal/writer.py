@@ -57,9 +57,10 @@ class GenerationWriter:
         self._mirror = mirror
         self._version = version
         self._floor = floor
+        # Every shard begins at the head `_start`. `_head` is that of the shard being written.
         self._start = self._head = start_of(generation)
         self._shard = FIRST_SHARD
-        self._other_heads: dict[int, Head] = {}
+        self._other_heads: dict[int, Head] = {}  # Each finished shard -> its last head.
         self._start_part()
 
     async def begin_shard(self, shard: int) -> None:
@@ -77,7 +78,11 @@ class GenerationWriter:
         self._start_part()
 
     async def add_entries(self, key: LogKey, start_offset: int, entries: Iterator[bytes]) -> None:
-        """Adds a log's batches and markers from `start_offset` on, in chunks of `_CHUNK_ENTRIES`."""
+        """Adds a log's batches and markers from `start_offset` on, in chunks of `_CHUNK_ENTRIES`.
+
+        A chunk is the run of entries in which the database stores them. It names the range of WAL
+        epochs that it needs: from that of its oldest file to the generation's own, `_floor + 1`.
+        """
         while page := list(islice(entries, _CHUNK_ENTRIES)):
             end_offset, wal_epoch = batch_of(page[-1]).next_offset, self._floor + 1
             files = (
@@ -96,8 +101,9 @@ class GenerationWriter:
     ) -> None:
         """Adds a log's bounds, gaps and producer snapshot. Call it after adding the log's entries.
 
-        The snapshot is sent in pieces, and an empty one as a single piece. Consumer groups that are
-        beyond `rewind_offset` return to it, because later records may have moved.
+        The snapshot is sent in pieces. `or 1` sends one piece even if the snapshot is empty.
+        Consumer groups beyond `rewind_offset` are reset to that offset, because later records may
+        have moved.
         """
         for position in range(0, len(log.producers) or 1, _PART_BYTES):
             piece = log._replace(producers=log.producers[position : position + _PART_BYTES])
