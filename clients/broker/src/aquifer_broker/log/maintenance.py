@@ -49,8 +49,9 @@ class LogMaintenance:
     """Runs the periodic work on the open logs while the context is open.
 
     `logs` returns the live topics' logs on disk, and `tails` the in-memory logs of coordinated
-    partitions. Of the logs in the trash, only the *busy* ones are visited: those that have changed
-    or have something to tier or flush. A failing log does not block the others.
+    partitions. `find` returns one partition's log on disk, even in the trash. Periodic work visits
+    a log in the trash only while the log is *busy*: it has changed, or has something to tier or
+    flush. A failing log does not block the others.
     """
 
     def __init__(
@@ -70,7 +71,9 @@ class LogMaintenance:
         self._dirs = dirs
         self._settings = settings
         self._trash = trash
+        # The partitions whose rolled segments wait for a flush.
         self._rolled: set[TopicIdPartition] = set()
+        # Called with a partition when its rolled segments are durable.
         self._listeners: list[Callable[[TopicIdPartition], None]] = []
         self._flush_loop = SupervisedLoop(
             "log_flush", self.flush_rolled, interval_s=_FLUSH_INTERVAL_S
@@ -160,7 +163,9 @@ class LogMaintenance:
 
     async def run_retention(self) -> int:
         """Runs one retention pass over every log, and returns the number of deleted segments."""
-        deleted, in_trash = 0, self._trash.busy_logs(settle=True) if self._trash else ()
+        deleted = 0
+        # With `settle`, a log with nothing to tier or flush stops being busy after this pass.
+        in_trash = self._trash.busy_logs(settle=True) if self._trash else ()
         for log in (*self._logs(), *in_trash, *self._tails()):
             try:
                 deleted += await log.apply_local_retention()

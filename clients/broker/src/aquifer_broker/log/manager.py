@@ -87,8 +87,11 @@ class LogManager:
             cluster_id=cluster_id,
             on_offline=self._dir_failed,
         )
+        # The open logs on disk, except those in the trash.
         self._logs: dict[_Key, PartitionLog] = {}
+        # (slot, partition number) -> tail.
         self._tails: dict[tuple[Slot, int], Tail] = {}
+        # Each topic's open logs and tails, including those in the trash.
         self._by_topic: dict[Slot, set[Log]] = {}
         self._growth_listeners: list[Callable[[int], None]] = []
         # Held while a log is opened, is deleted or starts to move.
@@ -96,6 +99,8 @@ class LogManager:
         self._recent = RecentAppends()
         self._cleaner = FileCleaner(self._clock)
         self._trash = ask_fates and TrashKeeper(ask_fates, self._cleaner)
+        # The trash's own maps, by `TopicIdPartition`: an entry for each log in the trash, the logs
+        # that are open there, and the given-up logs.
         self._trashed = self._trash.logs if self._trash else {}
         self._hidden = self._trash.open_logs if self._trash else {}
         self._given_up = self._trash.given_up if self._trash else {}
@@ -105,7 +110,7 @@ class LogManager:
         self._maintenance = LogMaintenance(
             logs=lambda: tuple(self._logs.values()),
             find=lambda tip: self._hidden.get(tip) or self._logs.get((tip.topic, tip.partition)),
-            # A hidden topic's tail needs no periodic work once it is empty.
+            # `expires` is false for a hidden topic, whose tail needs no work once it is empty.
             tails=lambda: [
                 tail
                 for tail in self._tails.values()
@@ -175,8 +180,8 @@ class LogManager:
     def previous_broker_epoch(self) -> int:
         """Returns the broker epoch of the last clean shutdown, or -1 if records may have been lost.
 
-        They may have been lost if a log has since turned out to be missing or shorter, or is given
-        up.
+        Records may have been lost if a log has turned out to be missing or too short since this
+        broker started, or if a log in the trash is given up.
         """
         may_have_lost = self._may_have_lost_records or self._given_up
         return -1 if may_have_lost else self._dirs.previous_broker_epoch()
@@ -239,14 +244,10 @@ class LogManager:
             pass
 
     def lacks(self, partition: TopicIdPartition, directory: str | None) -> bool:
-        """Whether this broker lacks a log that the cluster has recorded here.
+        """Whether the cluster's metadata says that this broker has a log, but the log is missing.
 
-        `directory` is the id of the log dir that the cluster has recorded, or None if it has
-        recorded no log. A log that is not open costs a look at its directory.
-
-        A log in another log dir counts as present only while the recorded log dir is here too,
-        since the log has then been moved. Otherwise it may be an older or a newer log, from a time
-        when this broker had other disks.
+        `directory` is the id of the log dir that the metadata names, or None if the metadata
+        records no log. If the log is not open, this call reads its directory on the disk.
         """
         key = (partition.topic, partition.partition)
         if directory is None or self.is_given_up_for_space(partition):
@@ -260,13 +261,15 @@ class LogManager:
             holding_dir_ids = [
                 log_dir.id for log_dir, path in self._copies(partition) if not is_emptied(path)
             ]
-        present_dir_ids = (
-            str(dir_id)
-            for dir_id in (*holding_dir_ids, *(log_dir.id for log_dir in self._dirs.online))
-        )
-        return not holding_dir_ids or (
-            directory != UNKNOWN_DIRECTORY and directory not in present_dir_ids
-        )
+        if not holding_dir_ids:
+            return True
+        if directory == UNKNOWN_DIRECTORY:
+            return False  # The metadata does not say where the log is, so any log dir will do.
+        # The log may be in another log dir than the recorded one. If the recorded log dir is here
+        # too, the log was merely moved. Otherwise the log that was found does not count: it may be
+        # an older or a newer one, from a time when this broker had other disks.
+        online_dir_ids = [log_dir.id for log_dir in self._dirs.online]
+        return directory not in map(str, (*holding_dir_ids, *online_dir_ids))
 
     async def put_aside_outdated(self, directories: Mapping[TopicIdPartition, str]) -> None:
         """Where a partition has logs in several log dirs, sets aside all but the recorded one.
@@ -277,20 +280,21 @@ class LogManager:
         for partition, recorded_id in directories.items():
             if len(copies := self._copies(partition)) < 2:
                 continue
-            if not (
-                recorded_dir := next(
-                    (holder for holder, _ in copies if str(holder.id) == recorded_id), None
-                )
-            ):
-                continue
+            recorded_dir = next(
+                (holder for holder, _ in copies if str(holder.id) == recorded_id), None
+            )
+            if not recorded_dir:
+                continue  # None of the logs is the recorded one, so none is known to be outdated.
             key = (partition.topic, partition.partition)
             logger.warning("outdated_log_put_aside", partition=str(partition))
             if self._trash:
                 await self._trash.keep_only(partition, recorded_dir)
             if key in self._dirs.unsettled():
+                # Several directories have the partition's name. Keep the one in the recorded dir.
                 with suppress(LogStorageError):
                     await on_disk(self._dirs.settle, partition, recorded_dir)
             elif any(log_dir is not recorded_dir for log_dir, _ in self._dirs.copies(partition)):
+                # The only directory with the partition's name is outside the recorded dir.
                 await self._remove(key, STRAY_SUFFIX)
 
     def accept_loss(self, topic_id_partition: TopicIdPartition) -> bool:
@@ -357,11 +361,12 @@ class LogManager:
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         self._check_not_given_up(topic_id_partition)
-        if config is not None and not config.presence.owns_name:
+        if config is not None and not config.presence.owns_name:  # The topic is hidden.
             return await self._open_hidden(topic_id_partition, config)
         async with self._locks.hold(key):
             log = self._logs.get(key)
             if key in self._tails or (log and log.topic_id_partition != topic_id_partition):
+                # A tail, or a log of another topic id, occupies the name.
                 await self._discard(key)
                 log = None
             if log is None:
@@ -395,13 +400,14 @@ class LogManager:
         slot = config.presence.slot(topic_id_partition.topic_id, topic_id_partition.topic)
         async with self._locks.hold(key):
             if not config.presence.owns_name:
+                # The topic is hidden, so it replaces only its own tail. Its name may be reused.
                 self._close_tail(self._tail_key(topic_id_partition))
             elif key in self._logs and self._logs[key].topic_id_partition != topic_id_partition:
                 await self._discard(key)
             elif key in self._logs or key in self._tails:
                 await self._remove(key, DELETE_SUFFIX)
             tail = Tail(topic_id_partition, config, self._clock, self._maintenance.announce)
-            self._tails[slot, key[1]] = tail
+            self._tails[slot, topic_id_partition.partition] = tail
             self._by_topic.setdefault(slot, set()).add(tail)
             return tail
 
@@ -451,10 +457,10 @@ class LogManager:
     ) -> list[TopicIdPartition]:
         """Renames logs that are not assigned to this broker to `*-stray`, and returns their partitions.
 
-        Nothing is deleted. A directory without a readable topic id counts as assigned if its name
-        does. A log whose topic is not live goes to the trash, and returns if that topic is
-        restored. A log in the trash whose topic is live again, but on other brokers, becomes an
-        ordinary stray.
+        Despite the name, nothing is deleted. If a directory's topic id is unreadable, only its name
+        is compared with the assigned partitions. A log whose topic is not live goes to the trash,
+        from which a restore can bring it back. Any other log becomes an ordinary stray, which the
+        trash does not manage.
 
         Args:
             known: The partitions of live topics that are assigned to this broker.
@@ -463,6 +469,7 @@ class LogManager:
         """
         known = set(known)
         if self._trash and topic_ids is not None:
+            # A trashed log becomes an ordinary stray if its topic is live again on other brokers.
             await self._trash.disown(topic_ids, known)
         assigned_ids = {
             (assigned.topic, assigned.partition): assigned.topic_id for assigned in known
@@ -478,6 +485,7 @@ class LogManager:
                 else:
                     await self._remove(key, STRAY_SUFFIX)
             strays.append(TopicIdPartition(topic_id or KafkaUuid.ZERO, *key))
+        # An unsettled partition has several directories. If it is not assigned, all are renamed.
         for key in list(self._dirs.unsettled()):
             if key not in assigned_ids:
                 await on_disk(self._dirs.disown, key)
@@ -632,6 +640,7 @@ class LogManager:
             if self._dirs.has(key) and self._dirs.topic_id_of(key) == topic_id_partition.topic_id:
                 await self._discard(key, is_needed=True)
             if (trashed := self._trashed.get(topic_id_partition)) is None:
+                # There is no log, so an empty one takes the place of any records that it had.
                 self._may_have_lost_records = True
                 try:
                     log_dir, path = await on_disk(self._dirs.prepare_stray, topic_id_partition)
@@ -662,13 +671,15 @@ class LogManager:
             self._unlist(topic_id_partition.topic_id, log)
 
     async def _restore(self, topic_id_partition: TopicIdPartition) -> TrashedLog | None:
-        """Brings a partition's log back from the trash, and returns its entry there, or None.
+        """Moves a partition's log from the trash back to its normal directory.
 
-        Logs of other topics under the partition's name are moved away first. If the partition has a
-        directory in place already, nothing is restored.
+        Returns the log's entry in the trash. Returns None if the trash has no such log, or if the
+        partition's own directory is already in place. A log of another topic id that has the same
+        name is moved away first.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         if key in self._dirs.unsettled():
+            # Several directories have this name. The topic id decides which one stays.
             await on_disk(self._dirs.settle, topic_id_partition)
         if self._dirs.has(key):
             if self._dirs.topic_id_of(key) in (None, topic_id_partition.topic_id):
@@ -769,6 +780,7 @@ class LogManager:
             is_clean = is_needed and await close_for_trash(log)
             trashed = trashed.with_offsets(log, is_clean=is_clean)
         if is_proven and log_dir.guard.online:
+            # The note is a file in the log's directory that marks the log as trashed.
             await on_disk(write_note, trashed)
         if path := await self._remove(key, STRAY_SUFFIX):
             self._trashed[trashed.topic_id_partition] = replace(trashed, directory=path)

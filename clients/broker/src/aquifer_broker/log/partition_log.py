@@ -81,14 +81,14 @@ class PartitionLog(Log):
         self.checked_epoch = -1
         self._resources = resources
         self._replicated = True
-        self._flushed_ms = resources.clock.now_ms()
+        self._flushed_ms = resources.clock.now_ms()  # When the last complete `flush` began.
         # Held while the log is truncated or flushed by force; an append waits for it, but never takes it.
         self._restructuring = asyncio.Lock()
         self._compactor = LogCompactor(
             state, self._guard, self._restructuring, lambda: self._resources
         )
         if not state.config.presence.has_clients:
-            # The log of a hidden topic keeps no file open between two uses.
+            # A topic without clients is in the trash. Its log closes its files after each use.
             self._guard.on_idle = self._release
             self._release()
 
@@ -176,6 +176,10 @@ class PartitionLog(Log):
 
     @property
     def lacks_leader_epochs(self) -> bool:
+        """Whether the leader epochs do not cover the remote part, as after a lost checkpoint.
+
+        It is false if there is no remote part, or once remote storage has been asked for epochs.
+        """
         state = self._state
         if state.epochs_completed or state.log_start_offset >= state.local_log_start_offset:
             return False
@@ -207,6 +211,7 @@ class PartitionLog(Log):
         min_one_batch: bool = True,
         isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
     ) -> LogRead:
+        """Reads from WAL files if a consumer asks for diskless records, or else from the disk."""
         with self._guard:
             if (located := self.diskless.locate(fetch_offset, isolation)) is not None:
                 return await self.diskless.read(
@@ -229,10 +234,8 @@ class PartitionLog(Log):
         state = self._state
         if not self._guard.online or offset < state.local_log_start_offset:
             return None
-        if (
-            isolation is not FetchIsolation.LOG_END
-            and state.segments.active in state.segments.diskless
-        ):
+        is_consumer = isolation is not FetchIsolation.LOG_END
+        if is_consumer and state.segments.active in state.segments.diskless:
             return self.diskless.read_now(offset, max_bytes, isolation)
         return state.recent.read(offset, state.upper_bound(isolation), max_bytes)
 
@@ -257,7 +260,11 @@ class PartitionLog(Log):
     def copyable_segments(
         self, from_offset: int = 0, limit: int | None = None
     ) -> Sequence[RolledSegment]:
-        """The rolled segments that are flushed. After a power cut the log would reuse the offsets of the others."""
+        """Returns the rolled segments that are flushed, which may be copied to remote storage.
+
+        An unflushed segment can be lost in a power cut, and the log would then give its offsets to
+        other records.
+        """
         durable_end = self._state.recovery_point
         rolled = self.rolled_segments(from_offset, limit)
         return [segment for segment in rolled if segment.end_offset < durable_end]
@@ -390,6 +397,7 @@ class PartitionLog(Log):
         producer_snapshot: bytes | None,
         admit: Callable[[], None] = admit_always,
     ) -> None:
+        """Empties the log, and continues at `offset` with state from remote storage."""
         async with self._restructuring:
             admit()
             with self._guard:
@@ -406,9 +414,9 @@ class PartitionLog(Log):
             self._state.may_lack_records = False
 
     async def complete_leader_epochs(self, older: Iterable[LeaderEpochEntry]) -> None:
-        """Durably adds `older` epochs, from remote storage, before the log's own. Idempotent.
+        """Inserts `older` leader epochs before those that the log has, and saves them. Idempotent.
 
-        They must be of the same lineage as the log.
+        The older epochs come from remote storage, and must be of the same lineage as the log.
         """
         state = self._state
         if add_older_entries(state.leader_epochs, older):
@@ -437,8 +445,8 @@ class PartitionLog(Log):
     async def apply_local_retention(self) -> int:
         """Runs one retention pass, and returns the number of deleted segments.
 
-        A rise of the log start is first declared to the audit, so that it is known to be on
-        purpose.
+        If the pass will raise the log start, the new start is first declared to the audit. The
+        audit then knows that the records below it were deleted on purpose, and not lost.
         """
         segments = self._state.segments
         if len(segments) == 1 and not segments.size_bytes:
@@ -529,9 +537,9 @@ class PartitionLog(Log):
     async def switch_to(
         self, final: Path, log_dir: LogDir, copy: LogCopy, resources: LogResources
     ) -> None:
-        """Finishes a copy to another log dir while appends wait, and then continues in the copy.
+        """Completes a move to another log dir: finishes `copy`, and switches the log to its files.
 
-        References to this log stay valid.
+        Appends wait meanwhile. Callers keep using this same `PartitionLog` object afterwards.
 
         Args:
             final: The directory in which the log continues.
@@ -575,8 +583,8 @@ class PartitionLog(Log):
     def _apply_retention_rule(self, reason: RetentionReason, declared_start: int) -> int:
         """Deletes the segments that breach one retention rule, and returns their number.
 
-        The log start rises too, unless segments are copied to remote storage. It never passes
-        `declared_start`.
+        The log start rises too, unless segments are copied to remote storage. The log start never
+        passes `declared_start`, which is the new start that the audit has been told to expect.
         """
         state = self._state
         deleted = delete_expired_segments(state, self._resources, reason, declared_start)

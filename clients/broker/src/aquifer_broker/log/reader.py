@@ -19,12 +19,13 @@ async def read_log(
 ) -> LogRead:
     """Reads the file bytes of one segment, from the batch that holds `fetch_offset`.
 
-    Only the size limit can truncate the last batch, never the isolation's offset bound.
+    The *bound* is the offset up to which `isolation` allows reading. The read stops at a batch
+    boundary there, whereas `max_bytes` may cut the last batch short.
 
-    For a consumer, empty batches at the start are skipped like a gap in the offsets, because
-    KafkaJS, Sarama and kafka-go do not get past a response without records. If no records follow,
-    the consumer gets the last empty batch, which takes its position to the bound. A follower
-    (LOG_END) gets all empty batches, because it needs their producer state.
+    Compaction can leave batches without records. A consumer's read skips such empty batches at its
+    start, because KafkaJS, Sarama and kafka-go get stuck on a response without records. If only
+    empty batches remain, the consumer gets the last one, so that it advances to the bound. A
+    follower (LOG_END) gets all empty batches, because it needs their producer state.
 
     Raises:
         OffsetOutOfRangeError: The offset is outside the local log.
@@ -43,20 +44,22 @@ async def read_log(
     segment_end_offset = state.end_of(segment)
     end_position = segment.size_bytes if bound >= segment_end_offset else segment.position_of(bound)
     size = min(max_bytes, end_position - position)
-    if size < first_batch_end - position:
+    first_batch_bytes = first_batch_end - position
+    if size < first_batch_bytes:
         # A batch larger than the limit is returned alone, or not at all.
-        size = (
-            first_batch_end - position if min_one_batch and first_batch_end <= end_position else 0
-        )
+        size = first_batch_bytes if min_one_batch and first_batch_end <= end_position else 0
     elif isolation is FetchIsolation.LOG_END and position + size < end_position:
         # A follower would drop a partial last batch, which can be up to half of what is sent.
         size = segment.without_partial_batch(position, size)
     if size > 0 and isolation is FetchIsolation.TXN_COMMITTED:
-        # The list starts at the first batch returned. An aborted transaction whose marker was
-        # skipped would look unfinished to the consumer, and hide its producer's next transaction.
+        # List aborted transactions only from the first batch returned, not from skipped batches.
+        # Otherwise the consumer might be told of a transaction whose abort marker it never sees,
+        # and would discard that producer's next transaction too.
         aborted = _aborted(state, segment, max(fetch_offset, first_offset), position, size)
     records = await segment.log_file.read(position, size) if size > 0 else b""
-    return LogRead(records, offsets, aborted, end_position - position, bound > segment_end_offset)
+    available_bytes = end_position - position
+    in_older_segment = bound > segment_end_offset
+    return LogRead(records, offsets, aborted, available_bytes, in_older_segment)
 
 
 def size_between(state: LogState, start_offset: int, end_offset: int) -> int:
@@ -74,12 +77,14 @@ def _locate(
     """Returns the batch at which a read starts, or None if there is none.
 
     The result is the batch's segment, start position, end position and base offset. Gaps in the
-    offsets are skipped, and for a consumer so are empty batches. A follower's read needs no base
-    offset, so near the log end it gets `offset` in that place, which avoids reading the file.
+    offsets are skipped. For a consumer, batches without records are skipped too, but the last of
+    them is returned if no records follow below `bound`.
     """
     is_follower = isolation is FetchIsolation.LOG_END
     active = state.segments.active
     if is_follower and (recent := active.recent_range(offset)) is not None:
+        # The positions of recent batches are in memory, but not their base offsets. A follower's
+        # read does not use the base offset, so `offset` stands in for it and the file is not read.
         return active, *recent, offset
     found = None
     for segment in state.segments.from_offset(offset):

@@ -65,10 +65,11 @@ class LogState(BaseState):
             self.was_compacted = True
 
     def segments_in_step(self, offset: int = 0) -> Iterator[LogSegment]:
-        """Iterates from the segment that may hold an offset, tolerating changes while the caller awaits.
+        """Yields the segments from the one that may hold `offset` on.
 
-        Segments deleted concurrently are skipped, and after a move the files are those in the new
-        directory.
+        The caller may await between segments, because each step looks up the next one afresh. A
+        segment that was deleted meanwhile is skipped. If the log has moved meanwhile, the segments
+        are those in its new directory.
         """
         segment: LogSegment | None = self.segments.floor(offset) or self.segments.first
         while segment is not None:

@@ -24,7 +24,8 @@ _FORMAT: Final = struct.Struct(">iiq")
 def save_synced_epoch(log: PartitionLog, epoch: int, end_offset: int) -> None:
     """Records that the log up to `end_offset` holds every record committed before `epoch`.
 
-    Nothing is written if the last of those records is of `epoch` itself, or has no known epoch.
+    Nothing is written if the record before `end_offset` has no known epoch. Nor is anything written
+    if that record is of `epoch` itself, because its batch then shows the epoch.
 
     Raises:
         OSError: The file cannot be written.
@@ -40,8 +41,9 @@ def save_synced_epoch(log: PartitionLog, epoch: int, end_offset: int) -> None:
 def read_log_end(log: PartitionLog) -> LogEnd:
     """Returns the log's end as elections compare it: its last epoch, end offset and synced epoch.
 
-    The saved synced epoch applies to the records that the log had when it was saved. It counts only
-    while the log still has those records, and if it is above the last record's epoch.
+    The *synced epoch* is the leader epoch in the file. The file also identifies the *prefix*, the
+    records that the log had when the file was written. The synced epoch is ignored if the log has
+    lost that prefix, or if the last record's epoch is at least as high.
 
     Raises:
         OSError: The file exists but cannot be read.

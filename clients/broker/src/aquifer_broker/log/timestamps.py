@@ -12,12 +12,13 @@ logger = structlog.get_logger(__name__)
 
 
 def in_batch(batch: RecordBatch, start_offset: int, timestamp_ms: int) -> tuple[int, int] | None:
-    """Returns the timestamp and offset of a batch's first record at or after a time and an offset.
+    """Returns the timestamp and offset of a batch's first record at or after `timestamp_ms`.
 
-    Returns None if there is none. The caller has checked that the batch's max timestamp reaches
-    `timestamp_ms`.
+    Records below `start_offset` are ignored. Returns None if no record matches. The caller has
+    checked that the batch's max timestamp reaches `timestamp_ms`.
     """
     if batch.timestamp_type is TimestampType.LOG_APPEND_TIME:
+        # All its records have the batch's timestamp.
         return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
     try:
         return first_record_since(batch, timestamp_ms, start_offset)

@@ -45,7 +45,8 @@ type AskFates = Callable[[Collection[KafkaUuid]], Awaitable[TopicFates]]
 async def close_for_trash(log: PartitionLog) -> bool:
     """Closes a log that will be opened again, and returns whether it needs no recovery then.
 
-    A full disk gets no write.
+    A clean close writes files. If the disk is full or offline, the log is only retired, which
+    closes it without writing.
     """
     is_clean = False
     if log.is_online and await on_disk(is_writable, log.directory):
@@ -86,10 +87,13 @@ class TrashKeeper:
         self._ask = ask
         self._cleaner = cleaner
         self._dirs: list[LogDir] = []
+        # A partition's further logs, if `load` has found more than the one in `logs`.
         self._duplicates: dict[TopicIdPartition, list[TrashedLog]] = {}
+        # The open logs that need periodic work, such as retention or a flush.
         self._busy: ChangedLogs[TopicIdPartition] = ChangedLogs()
+        # The open logs that have changed since their notes were written.
         self._outdated_notes: ChangedLogs[TopicIdPartition] = ChangedLogs()
-        self._noting = asyncio.Lock()
+        self._noting = asyncio.Lock()  # Held by `write_checkpoints`.
         self._locks: KeyedLocks[TopicIdPartition] = KeyedLocks()
         self._bytes_until_space_check = 0
         self.loop = SupervisedLoop("log_trash", self._apply_fates, interval_s=_INTERVAL_S)
@@ -133,10 +137,10 @@ class TrashKeeper:
                     await on_disk(trash.remove_note, log)
 
     def busy_logs(self, *, settle: bool = False) -> list[PartitionLog]:
-        """Returns the open logs that need periodic work.
+        """Returns the *busy* logs: the open logs that have changed, or have data to tier or flush.
 
-        With `settle`, a log that has nothing to tier or flush is left out of later results until it
-        changes.
+        With `settle`, the call also clears the set of busy logs. It then adds back only the logs
+        that have data to tier or flush. Any other log becomes busy again when it next changes.
         """
         logs = [
             self.open_logs[partition]
@@ -165,7 +169,8 @@ class TrashKeeper:
     ) -> PartitionLog:
         """Opens a trashed log in its `*-stray` directory. Idempotent.
 
-        Its note is rewritten first, so that the log is recovered after a crash.
+        The log's note is first rewritten to say that the log is not cleanly closed. After a crash,
+        the log is therefore recovered.
 
         Raises:
             LogStorageError: The log dir is offline or full, or the log is gone.
@@ -201,6 +206,7 @@ class TrashKeeper:
             for partition in self._outdated_notes.take():
                 async with self._locks.hold(partition):
                     log = self.open_logs.get(partition)
+                    # `_note` writes the note, and returns False if that fails.
                     if log and log.is_online and not await self._note(log, is_clean=False):
                         self.give_up(partition, Shortage(self.logs[partition].log_dir))
                         await self._close(partition, is_needed=False)
@@ -262,7 +268,8 @@ class TrashKeeper:
     async def _make_room(self) -> None:
         """Measures every disk, and erases trashed logs from those that are nearly full.
 
-        The next check is due early once an eighth of the smallest free space has been written.
+        It also sets how many bytes may be appended before the next check is run early: an eighth
+        of the free space on the disk that has least.
         """
         spaces = {
             candidate: await on_disk(space_of, candidate.path)
@@ -276,14 +283,14 @@ class TrashKeeper:
             await self._review_space(log_dir, space)
 
     async def _review_space(self, log_dir: LogDir, space: Space) -> None:
-        """Acts on a new measurement of a log dir's disk.
-
-        The listeners are told if the room for a given-up log has changed, so that it may return. If
-        the disk is nearly full, the oldest trashed logs are given up and erased.
-        """
+        """Rechecks the room for given-up logs, and erases logs if the disk is nearly full."""
+        # A `Shortage` says whether the disk has room for a given-up log, and `given` recomputes
+        # that. If the answer has changed, `give_up` stores it and tells the listeners, which may
+        # then open the log again.
         for partition, shortage in list(self.given_up.items()):
             if shortage and shortage.log_dir is log_dir and shortage != shortage.given(space):
                 self.give_up(partition, shortage.given(space))
+        # Negative `spare_bytes` means that the disk is nearly full. The oldest logs then go first.
         erasable = (
             log for log in self.logs.values() if log.log_dir is log_dir and log.may_make_room
         )
@@ -309,8 +316,8 @@ class TrashKeeper:
     async def _apply_fates(self) -> None:
         """Asks the cluster about the topics of the closed and the given-up logs, and acts on the answer.
 
-        The log of a topic that is gone for good is erased. The log of a topic in the cluster's
-        trash becomes proven.
+        If a topic is deleted for good (`gone`), its log is erased. If a topic is in the cluster's
+        trash (`kept`), its log is marked as proven, which allows erasing it to free disk space.
         """
         if len(self.logs) == len(self.open_logs) and not self.given_up:
             return

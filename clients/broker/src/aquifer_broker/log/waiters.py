@@ -15,9 +15,10 @@ class LogWaiters:
 
     def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
         """Adds a callback and returns an idempotent unsubscribe function."""
-        # The list gives this subscription a unique key. `unsubscribe` keeps the list alive, so no
-        # later subscription gets the same id while that function can still be called.
-        key = id(entry := [callback])
+        # One callback may be subscribed twice, so the key is the id of a new object. `unsubscribe`
+        # refers to that object, which keeps its id from being reused by a later subscription.
+        entry = [callback]
+        key = id(entry)
         self._callbacks[key] = callback
 
         def unsubscribe() -> None:

@@ -59,6 +59,7 @@ class _Connection(asyncio.BufferedProtocol):
         self.is_closed = False
         self.login_due_s = -math.inf
         self._decoder = FrameDecoder(max_response_bytes)
+        # The correlation id and the future response of each unanswered request, oldest first.
         self._in_flight: deque[tuple[int, asyncio.Future[memoryview]]] = deque()
         self._transport: asyncio.Transport
 
@@ -84,7 +85,7 @@ class _Connection(asyncio.BufferedProtocol):
             )
             return
         for frame in frames:
-            # A response begins with the correlation id of its request.
+            # A response begins with a correlation id, which must be that of the oldest request.
             if not self._in_flight or self._in_flight[0][0] != int.from_bytes(frame[:4], "big"):
                 self.abort("a response has an unexpected correlation id")
                 return
@@ -143,10 +144,9 @@ class _Lane:
         with _span(kind.name):
             carrier: dict[str, str] = {}
             propagate.inject(carrier)
-            client_id, traceparent = (
-                self._client.client_id.encode(),
-                carrier.get("traceparent", "").encode(),
-            )
+            client_id = self._client.client_id.encode()
+            traceparent = carrier.get("traceparent", "").encode()
+            # The 0 is the header's version.
             header = REQUEST_HEADER.pack(kind, 0, correlation_id, len(client_id), len(traceparent))
             request = b"".join((header, client_id, traceparent, payload))
             frame = await self._exchange(correlation_id, (len(request).to_bytes(4, "big"), request))
@@ -164,9 +164,9 @@ class _Lane:
     ) -> memoryview:
         """Sends a request and returns its response frame, after connecting and logging in if necessary.
 
-        The client's `asked_s` notes since when the broker has owed a response. A timeout closes the
-        connection. Timeouts and socket errors raise `UnavailableError`.
+        A timeout closes the connection. Timeouts and socket errors raise `UnavailableError`.
         """
+        # Note since when the broker owes a response, so that `watch_brokers` can probe a slow one.
         self._client.asked_s.setdefault(self._broker_id, time.monotonic())
         try:
             async with asyncio.timeout(self._client.timeout_s), self._slots:
@@ -190,7 +190,8 @@ class _Lane:
         """Authenticates a connection, and sets when it must do so again. A failure closes it."""
 
         async def request(api_key: ApiKey, version: int, values: Mapping[str, Any]) -> Any:
-            # The usual client id is a secret, and the other side is not authenticated yet.
+            # This broker's real client id proves its identity to other brokers, so it is a secret.
+            # The other side is not authenticated yet, and gets a generic id.
             buffers = encode_request(api_key, version, 0, "aquifer-broker", values)
             return decode_response(api_key, version, await connection.send(0, buffers))
 
@@ -243,7 +244,9 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
 
         `watch_brokers` removes the entries that are overdue.
         """
+        # (broker id, purpose) -> the connection for that purpose.
         self._lanes: dict[tuple[int, str], _Lane] = {}
+        # Broker id -> (broker epoch, whether it is alive), as last seen in the view.
         self._registrations = self._current_registrations()
         view.on_change(self._drop_stale_connections)
 
@@ -293,8 +296,8 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
     def _drop_stale_connections(self, change: ClusterChange) -> None:
         """Disconnects from brokers whose registration changed, and forgets brokers that have left.
 
-        A machine that vanishes closes no socket, so requests to its successor would otherwise wait
-        for the timeout on the dead connection.
+        A machine that vanishes does not close its sockets. If the broker then restarts elsewhere,
+        requests would still use the dead connection, and wait until they time out.
         """
         if change.brokers_changed:
             before, self._registrations = self._registrations, self._current_registrations()
@@ -303,7 +306,9 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
                     lane.disconnect("its registration changed")
             # Stateless brokers come and go, each with a new id.
             self._lanes = {
-                key: lane for key, lane in self._lanes.items() if key[0] in self._registrations
+                (broker_id, purpose): lane
+                for (broker_id, purpose), lane in self._lanes.items()
+                if broker_id in self._registrations
             }
 
 

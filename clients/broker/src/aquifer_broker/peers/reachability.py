@@ -32,8 +32,8 @@ _HOLD_S: Final = 10.0
 def must_yield(own: BrokerInfo, others: Collection[BrokerInfo]) -> bool:
     """Whether the broker `own` must withdraw.
 
-    It must if it and a serving broker miss each other, and that broker misses fewer brokers, or as
-    many and has a lower id.
+    Of two brokers that miss each other, the one that misses more brokers withdraws. In a tie, the
+    one with the higher id does. A broker never yields to one that has withdrawn already.
     """
 
     def rank(broker: BrokerInfo) -> tuple[int, int]:
@@ -52,14 +52,15 @@ def watch_brokers(
 ) -> SupervisedLoop:
     """Returns a loop that finds and announces the brokers that this one misses.
 
-    The loop probes all brokers while one is missed, one misses this broker, or one with an overdue
-    request does not answer a probe. A broker stays missed for `_HOLD_S` after its last failed
-    probe. On every change of the view, this broker also withdraws or returns as `must_yield`
-    decides.
+    A *probe* is an attempt to connect. The loop probes all other brokers, but only when there is a
+    sign of trouble. On every change of the view, this broker also withdraws or returns, as
+    `must_yield` decides.
     """
+    # Broker id -> until when it counts as missed, which is `_HOLD_S` after its last failed probe.
     missed_until_s: dict[int, float] = {}
 
     async def silent(brokers: Iterable[BrokerInfo], wait_s: float) -> list[BrokerInfo]:
+        """Tries to connect to the brokers, and returns those that give no answer in `wait_s`."""
         with_endpoints = [
             (broker, endpoint) for broker in brokers if (endpoint := client.endpoint_of(broker))
         ]
@@ -69,12 +70,15 @@ def watch_brokers(
         return [broker for broker, _ in compress(with_endpoints, is_silent)]
 
     async def review() -> None:
+        """Probes the other brokers if there is a sign of trouble, and announces those it misses."""
         own, others = view.brokers.get(node_id), view.live_brokers(but=node_id)
+        # `asked_s` says since when each broker has owed a response. Overdue entries are removed.
         now_s, asked_s = time.monotonic(), client.asked_s
-        # Take out the brokers that have owed a response for `_OVERDUE_S`.
         client.asked_s = {key: at_s for key, at_s in asked_s.items() if now_s - at_s < _OVERDUE_S}
         overdue = map(view.brokers.get, asked_s.keys() - client.asked_s.keys())
         is_missed = own is not None and any(_misses(other, own) for other in others)
+        # There are three signs of trouble: this broker misses another, another misses this one, or
+        # a broker with an overdue response does not answer a quick attempt to connect.
         if missed_until_s or is_missed or await silent(filter(None, overdue), _INTERVAL_S):
             for broker in await silent(others, _ANSWER_S):
                 if broker.broker_id not in missed_until_s:

@@ -16,8 +16,8 @@ def is_silence(error: BaseException) -> bool:
 async def leads_nowhere(host: str, port: int, wait_s: float) -> bool:
     """Whether a host name is unknown, or an attempt to connect gets no answer within `wait_s`.
 
-    A refused connection counts as an answer. A proxy, or the kernel of a busy process, accepts or
-    refuses the connection.
+    Both an accepted and a refused connection count as an answer. A process that is merely busy
+    therefore still answers, because its kernel or a proxy does so for it.
     """
     loop = asyncio.get_running_loop()
     try:
@@ -26,6 +26,7 @@ async def leads_nowhere(host: str, port: int, wait_s: float) -> bool:
     except (OSError, UnicodeError) as error:
         # A timeout that is noticed more than an eighth of `wait_s` late does not count, because
         # this process may have been stalled itself.
-        return is_silence(error) and loop.time() - (limit.when() or 0) < wait_s / 8
+        deadline_s = limit.when() or 0
+        return is_silence(error) and loop.time() - deadline_s < wait_s / 8
     writer.close()
     return False

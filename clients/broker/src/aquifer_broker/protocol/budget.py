@@ -41,10 +41,10 @@ class ResponseBudget:
         self.used_bytes -= size_bytes
 
     def claim(self, sender: Hashable, size_bytes: int) -> None:
-        """Charges a sender for held response bytes that are not records.
+        """Reserves room for the part of an unsent response that is not records, until `unclaim`.
 
-        A sender's share is a quarter of the budget. Its first claim may exceed that share, and a
-        claim may exceed the whole budget if there is no other.
+        All claims together may take the whole budget, and one sender's claims a quarter of it. Each
+        limit applies only if it has an earlier claim to count, so a single large response can pass.
 
         Raises:
             InvalidRequestError: The sender's claims would exceed its share, or all claims together

@@ -129,8 +129,10 @@ def decode(frame: memoryview, quick_elements: int | None = None) -> Request:
 def _decode(frame: memoryview, quick_elements: int | None) -> Request:
     """Decodes a request, after checking its API version and its size limits.
 
-    Before any object is built, a *walk* over the frame counts its elements and its bytes. Above
-    `quick_elements`, but within the API's limit, the result is `LongRequestError`.
+    Before any object is built, a *walk* over the frame counts its *elements*, the items of its
+    arrays. A request with more elements than its API allows raises `RequestTooLargeError`. An
+    allowed request with more than `quick_elements` raises `LongRequestError`, so that the caller
+    can decode it in a thread instead.
     """
     api_number, size = read_int16(frame, 0)
     version, _ = read_int16(frame, size)
@@ -150,7 +152,9 @@ def _decode(frame: memoryview, quick_elements: int | None) -> Request:
             raise LongRequestError from None
         refusal = bound.refusal(error.elements)
         raise RequestTooLargeError(refusal, api_key, version, _correlation_id(frame)) from None
-    if (field_bytes := len(frame) - walk.data_bytes) > REQUEST_FIELD_BYTES.most:
+    # Opaque data, such as records, does not count toward the limit on a request's fields.
+    field_bytes = len(frame) - walk.data_bytes
+    if field_bytes > REQUEST_FIELD_BYTES.most:
         refusal = REQUEST_FIELD_BYTES.refusal(field_bytes)
         raise RequestTooLargeError(refusal, api_key, version, _correlation_id(frame))
     readable = walk.without_unknown_tags(frame)

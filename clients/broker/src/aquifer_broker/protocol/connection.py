@@ -54,14 +54,15 @@ class ConnectionState:
         self._decoder = FrameDecoder(max_request_bytes)
         self._budget = budget
         self._resume = resume
-        self._queue: deque[memoryview] = deque()
+        self._queue: deque[memoryview] = deque()  # The complete requests that have not started.
         self._queued_bytes = 0
         self._taken_bytes = 0  # The budget that complete frames hold.
         self._is_serving = self._is_closed = False
-        self._may_read = True
-        self._claim: Claim | None = None
-        self._turn_holder: Claim | None = None
-        # How much of the incomplete frame must have arrived to count as progress again.
+        self._may_read = True  # False while the incomplete frame waits for room in the budget.
+        self._claim: Claim | None = None  # The claim of the incomplete frame.
+        self._turn_holder: Claim | None = None  # The claim of a complete frame that has a turn.
+        # To detect a stalled client: how much of the incomplete frame must have arrived to count
+        # as progress again, and the monotonic time of the last progress.
         self._progress_bytes = 0
         self._progress_s = 0.0
 
@@ -120,6 +121,7 @@ class ConnectionState:
             else:
                 self._complete(claim)
         if decoder.overflows_chunk:
+            # An incomplete frame has outgrown the chunk, so its bytes must be charged to a claim.
             self._continue_frame()
         return bool(frames)
 
@@ -173,7 +175,7 @@ class ConnectionState:
     def _continue_frame(self) -> None:
         """Charges the received part of an incomplete frame to its claim, which is created if necessary.
 
-        It also notes progress, and asks the budget whether more may be read.
+        It then asks the budget whether more of the frame may be read.
         """
         claim, received_bytes = self._claim, self._decoder.overflow_bytes
         if claim is None:
@@ -181,6 +183,8 @@ class ConnectionState:
             claim = self._claim = Claim(self._budget, size_bytes, self.sender, self._wait_ended)
             self._progress_bytes = 0
         claim.hold(received_bytes)
+        # A client that makes no progress for too long may be disconnected. Only each further
+        # sixteenth of the frame counts as progress, so that a trickle of bytes does not.
         if received_bytes >= self._progress_bytes:
             self._progress_bytes = received_bytes + claim.size_bytes // _PROGRESS_STEPS
             self._progress_s = time.monotonic()

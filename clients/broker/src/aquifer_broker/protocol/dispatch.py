@@ -138,8 +138,8 @@ class Dispatcher:
         """Decodes a request, calls its handler and encodes the response.
 
         Returns None if no response is to be sent, and a `Deferred` if the response will be ready
-        later. If the connection has used up its time slice, it waits for another turn before this
-        returns.
+        later. A connection may use the event loop for a short *time slice*. If the request has used
+        up that slice, this call lets other connections run before it returns.
         """
         pace = Pace(self._pacer, client)
         if not (client.is_broker or self._intake.is_open):
@@ -148,6 +148,7 @@ class Dispatcher:
         try:
             reply = await self._serve(frame, pace)
         except UnsupportedVersionError as error:
+            # As in Kafka, only ApiVersions is answered. Any other API closes the connection.
             if error.api_key is not ApiKey.API_VERSIONS:
                 raise
             reply = Reply(
@@ -165,8 +166,9 @@ class Dispatcher:
     async def _serve(self, frame: memoryview, pace: Pace) -> Reply | Deferred[Reply] | None:
         """Decodes and handles a request. Returns its reply, a deferred reply, or None for no response.
 
-        Requests of a client that hung up some time ago are dropped, or an overload would outlast
-        its cause. Produce with acks=0 is still served, because its producer will not send it again.
+        If the client hung up some time ago, its queued requests are dropped, because serving them
+        would only prolong an overload. Produce with acks=0 is still served, because its producer
+        will not send it again.
         """
         request = _quickly_decoded(frame)
         if request is None:
@@ -177,12 +179,15 @@ class Dispatcher:
             return None
         pace.client.dropped_requests = 0
         if api_key in _READ_ONLY:
-            pace.is_read_only = True
+            pace.is_read_only = True  # The work may be abandoned if the client leaves.
             if api_key in _LISTINGS:
+                # Even a short Describe or List request can have a long answer, so admit it first.
                 await pace.turn()
         started_s = time.perf_counter()
         handling = self._handlers[api_key](Call(request, pace.client, None, pace))
         if request.elements > _QUICK_ELEMENTS and api_key not in _FETCHES:
+            # A long request takes much memory even while its handler waits. For a time that grows
+            # with its size, it therefore still counts among the few that may work at once.
             handling = self._pacer.keeping_admission(pace, handling, request.elements * _ELEMENT_S)
         answer = await handling
         # Only the header is kept: the request's records must not stay in memory.
@@ -191,9 +196,11 @@ class Dispatcher:
             record_request(header, pace.client, started_s)
             return None if answer is None else await self._reply(header, pace, answer, len(frame))
         if not pace.is_admitted:
+            # A short request's deferred answer is encoded directly, without thread or budget.
             return answer.then(partial(_completed, header, pace.client, started_s))
         complete = partial(self._complete_long, header, pace, started_s, answer)
-        # With this weight, four pending long requests keep their connection from starting more.
+        # A connection starts no request while its pending responses weigh `MAX_PENDING_WEIGHT`.
+        # This weight therefore allows it four pending long requests.
         return Deferred(complete, MAX_PENDING_WEIGHT // 4)
 
     async def _complete_long(
@@ -212,6 +219,7 @@ class Dispatcher:
         If the response exceeds a limit or the budget, the request is refused instead.
         """
         api_key, _, _ = header
+        # A short produce or fetch request is taken to have a short answer, which saves the count.
         may_be_long = pace.is_admitted or api_key not in _RECORD_APIS
         try:
             if may_be_long and _elements_left(answer, _QUICK_ELEMENTS) < 0:
@@ -220,7 +228,7 @@ class Dispatcher:
                 buffers = encode(*header, answer, None if api_key in _FETCHES else RESPONSE_BYTES)
             return self._budgeted_reply(api_key, pace, buffers, request_bytes)
         except AbandonedRequestError:
-            raise
+            raise  # It is an `InvalidRequestError` too, but its client has left and needs no reply.
         except InvalidRequestError as error:
             return self._refuse(header, pace.client, error, has_no_effect=api_key in _READ_ONLY)
 
@@ -233,8 +241,9 @@ class Dispatcher:
     ) -> Reply:
         """Returns a reply whose bytes count toward the response budget until it is sent.
 
-        Replies to brokers, and small replies other than fetches, are not counted. If much of the
-        reply is not records, that part is also claimed from the sender's share of the budget.
+        Replies to brokers, and small replies other than fetches, are not counted. `hold` counts the
+        whole reply and never fails. If the part that is not records is large, `claim` also checks
+        that part against the sender's share of the budget, and may fail.
 
         Raises:
             InvalidRequestError: The sender's share, or the whole budget, has no room for that
@@ -244,8 +253,8 @@ class Dispatcher:
         size_bytes = sum(map(len, buffers))
         if client.is_broker or (size_bytes <= _SMALL_RESPONSE_BYTES and api_key not in _FETCHES):
             return Reply(buffers)
-        # Without its records, a fetch response is at most about three times as large as its request.
-        # What a session adds to that is bounded by the size of all sessions.
+        # Estimate the part that is not records. For a fetch, it is at most about three times
+        # as large as the request. A fetch session can add more, but sessions have their own limit.
         non_record_bytes = min(size_bytes, 3 * request_bytes) if api_key in _FETCHES else size_bytes
         if non_record_bytes <= _SMALL_RESPONSE_BYTES:
             budget.hold(size_bytes)
@@ -283,8 +292,10 @@ class Dispatcher:
     ) -> Reply:
         """Returns the response that refuses a request, and logs the refusal at a limited rate.
 
-        Raises `error` instead, which closes the connection, if the request may have changed
-        something (`has_no_effect` is false) or if its API has no response that can carry a refusal.
+        In two cases it raises `error` instead, which closes the connection:
+
+        - `has_no_effect` is false. A refusal would mislead, as the request may have taken effect.
+        - The API has no response that can carry a refusal.
         """
         api_key, version, _ = header
         if (now_s := time.monotonic()) >= self._next_log_s:

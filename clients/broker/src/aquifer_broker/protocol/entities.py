@@ -88,9 +88,10 @@ def to_uuid(topic_id: KafkaUuid | uuid.UUID | None) -> uuid.UUID | None:
 
 
 def blank_fields(entity_type: type[Any]) -> dict[str, Any]:
-    """Returns the value that a `Sparse` description implies for each field without a default.
+    """Returns a blank value for each field of a kio entity that has no default, by field name.
 
-    An array is empty, another nullable field is None, and the rest are empty or zero.
+    The writer uses these values for the fields that a `Sparse` description omits. An array is
+    empty, any other nullable field is None, and the rest are empty or zero.
     """
     hints = typing.get_type_hints(entity_type)
     zeros = {"string": "", "bytes": b"", "records": b"", "struct": Sparse()}

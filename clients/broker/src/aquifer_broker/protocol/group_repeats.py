@@ -33,6 +33,7 @@ def distinct_groups[Group: (OffsetFetchRequestGroup, DescribeShareGroupOffsetsRe
 
 def distinct_topics(topics: Iterable[OffsetFetchTopic]) -> list[OffsetFetchTopic]:
     """Returns each topic of an OffsetFetch once, with the distinct partitions of all its repeats."""
+    # Topic -> its first mention, and the partitions of all its mentions as an ordered set.
     merged: dict[TopicKey, tuple[OffsetFetchTopic, dict[int, None]]] = {}
     for topic in topics:
         _, indexes = merged.setdefault(topic.topic_key, (topic, {}))

@@ -33,20 +33,22 @@ class Pacer:
     Admission is round-robin among the senders, so a user with many connections delays another user
     by only one request.
 
-    `_runner` is the client whose slice is running. `_turns` queues the waiters for a turn, each
-    with its request if that is admitted. `_unadmitted` queues the waiters for admission, by sender.
-    `_working` has the admitted requests that occupy a place, each with its number of holds on the
-    place: a queued turn, work in a thread, or `keeping_admission`.
+    A `Pace` stands for one request. There are `MAX_WORKING` *places* for admitted requests. A
+    request occupies its place while it has a *hold* on it: a queued turn, work in a thread, or a
+    call of `keeping_admission`.
     """
 
     def __init__(self) -> None:
-        self._runner: Client | None = None
+        self._runner: Client | None = None  # The client whose slice is running.
         self._running_since_s = 0.0
+        # The waiters for a turn: the request (None if it is not admitted), and the future to set.
         self._turns: deque[tuple[Pace | None, asyncio.Future[None]]] = deque()
+        # The waiters for admission, by sender.
         self._unadmitted: dict[Hashable, deque[tuple[Pace, asyncio.Future[None]]]] = {}
+        # Each request that occupies a place -> its number of holds.
         self._working: Counter[Pace] = Counter()
         self._thread = asyncio.Lock()
-        self._is_scheduled = False
+        self._is_scheduled = False  # Whether a call of `_grant` is coming.
 
     def is_spent(self, client: Client) -> bool:
         """Whether a connection has used up its time slice. Starts the slice if it has none."""
@@ -74,6 +76,7 @@ class Pacer:
             self._enqueue(pace, granted)
         self._schedule()
         await granted
+        # Clear the runner, so that the slice is new even if this client ran last.
         self._runner = None
         self.start_slice(pace.client)
 
@@ -140,6 +143,7 @@ class Pacer:
             return
         admitted, granted = self._turns.popleft()
         if admitted is not None:
+            # Drop the hold of the queued turn. The request takes another if it queues again.
             self._leave(admitted)
         if not granted.done():
             granted.set_result(None)
@@ -148,8 +152,8 @@ class Pacer:
     def _after_turn(self, granted_s: float) -> None:
         """Grants the next turn. `granted_s` is the thread's CPU time when the last turn was granted.
 
-        If the last turn was long, the next one is delayed by half of that turn's duration, because
-        other work needs many iterations of the loop.
+        A turn normally leaves other work one iteration of the loop. After a long turn, that is too
+        little for the other work to catch up, so the next turn is delayed by half of its duration.
         """
         used_s = time.thread_time() - granted_s
         if used_s > _LONG_TURN_S:

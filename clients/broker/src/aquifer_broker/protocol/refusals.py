@@ -18,15 +18,17 @@ _NEVER_ANSWERED: Final = (ApiKey.PRODUCE, ApiKey.METADATA)
 def refusal(api_key: ApiKey, version: int, message: str) -> Sparse | None:
     """Returns a response that refuses a whole request with INVALID_REQUEST.
 
-    The code goes into the response's top-level `error_code`. If the schema has none, the response
-    gets a single unnamed result, in the first nested array whose items have an `error_message`.
-    `message` is included if it can stand beside the code.
+    The code goes into the response's top-level `error_code`. Some responses have error codes only
+    in nested results, for example one per topic. Such a response gets a single result without a
+    name, such as `{"topics": [{"error_code": ...}]}`. `message` is included if the struct that has
+    the code also has an `error_message` field.
 
     Returns None if the API cannot carry a refusal, so that the connection has to be closed.
     """
     if api_key in _NEVER_ANSWERED:
         return None
     schema: Any = load_response_schema(api_key, version)
+    # A path is the names of the nested arrays that lead to a struct. It is empty for the top level.
     path_to_code = () if "error_code" in schema.__dataclass_fields__ else _path_to_message(schema)
     if path_to_code is None:
         return None

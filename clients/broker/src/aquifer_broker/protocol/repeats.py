@@ -54,7 +54,7 @@ class _Names:
             return repeats[-1]
         arrays = [getattr(repeat, self.inner_field) for repeat in repeats]
         if self.empty_is_all and not all(arrays):
-            arrays = []
+            arrays = []  # One repeat selects everything, so the merged item must too.
         inner = {self.inner_key(element): element for array in arrays for element in array}
         return replace(repeats[-1], **{self.inner_field: tuple(inner.values())})
 

@@ -82,7 +82,11 @@ class Claim:
     def __init__(
         self, budget: RequestBudget, size_bytes: int, sender: Hashable, resume: Callable[[], None]
     ) -> None:
-        """Waiting requests of different senders take turns. `resume` is called when a wait ends."""
+        """Starts a claim for a request of `size_bytes`, which holds no memory yet.
+
+        The budget's queues serve different senders round-robin. `resume` is called when the request
+        may be read again after a wait.
+        """
         self.size_bytes = size_bytes
         self.held_bytes = 0
         self._budget = budget
@@ -90,7 +94,9 @@ class Claim:
         self._resume = resume
         self._is_large = size_bytes > ORDINARY_FRAME_BYTES
         self._turn = budget.large_turn if self._is_large else budget.ordinary_turn
-        self._has_turn = self._is_queued = False
+        self._has_turn = False
+        self._is_queued = False  # Whether it has joined the queue for a turn.
+        # Buffers that are allocated in advance may take a quarter of the budget together.
         room_bytes = budget.memory.capacity / _PREALLOCATED_SHARE - budget.preallocated_bytes
         self.is_preallocated = not self._is_large and size_bytes <= room_bytes
         if self.is_preallocated:
@@ -121,23 +127,24 @@ class Claim:
     def may_read(self, *, is_ahead: bool) -> bool:
         """Returns whether more of this request may be read now.
 
-        If not, the request is queued, and `resume` is called when its wait ends. A request that is
-        being read ahead (`is_ahead`) is not queued. An ordinary request does not overtake other
-        ordinary requests that are waiting.
+        If not, this call also queues the request, and `resume` is called when its wait ends.
         """
         budget, missing_bytes = self._budget, self.size_bytes - self.held_bytes
         if self._has_turn or not missing_bytes:
             return True
         if self in budget.waiting:
             return False
-        if is_ahead or self._is_large:
-            if budget.spare_bytes > 0 or is_ahead:
-                return budget.spare_bytes > 0
-        elif missing_bytes <= budget.free_bytes and len(budget.waiting) == len(
-            budget.waiting_large
-        ):
-            # The rest fits, and every waiting request is a large one.
-            return True
+        if is_ahead:
+            # It is not queued, because its connection asks again when the earlier request is done.
+            return budget.spare_bytes > 0
+        if self._is_large:
+            if budget.spare_bytes > 0:
+                return True
+        elif missing_bytes <= budget.free_bytes:
+            # An ordinary request must not overtake other ordinary ones.
+            only_large_are_waiting = len(budget.waiting) == len(budget.waiting_large)
+            if only_large_are_waiting:
+                return True
         return self._queue(missing_bytes)
 
     def stop_waiting(self) -> None:
@@ -169,9 +176,10 @@ class Claim:
             self._turn.release()
 
     def _queue(self, missing_bytes: int) -> bool:
-        """Asks for a turn and, if the request is ordinary, also for its missing memory.
+        """Tries to get what lets the request continue, and returns whether that succeeded at once.
 
-        Returns True if either is granted at once. Otherwise the request is registered as waiting.
+        Any request can continue with a turn. An ordinary request can also continue with all its
+        missing memory. If nothing is granted at once, the request waits for whichever comes first.
         """
         budget = self._budget
         if not self._is_large and budget.memory.try_acquire(missing_bytes, self._sender):

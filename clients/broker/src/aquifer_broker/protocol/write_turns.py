@@ -47,6 +47,7 @@ def slices_of(buffers: Sequence[Buffer], max_bytes: int) -> Iterator[list[Buffer
     for buffer in buffers:
         rest: Buffer = buffer
         while len(rest) > room_bytes:
+            # Fill the current slice with the start of the buffer, and begin the next slice.
             view = memoryview(rest)
             if room_bytes:
                 current_slice.append(view[:room_bytes])

@@ -77,6 +77,7 @@ class Output:
         else:
             self.buffers.append(data)
         if self._bound is not None:
+            # The old tail is complete, so it is counted now, together with the data after it.
             self._size_bytes += len(self.tail) + len(data)
             self._bound.check(self._size_bytes)
         self.tail = bytearray()
@@ -99,7 +100,7 @@ def message_writer(schema: type[Any]) -> Writer:  # noqa: C901
     It raises `KeyError` for a field that no version has, and `TypeError` if a required one is
     missing.
     """
-    flexible: bool = schema.__flexible__
+    flexible: bool = schema.__flexible__  # Whether the struct ends with a section of tagged fields.
     known_names = {field.name for field in dataclasses.fields(schema)}
     untagged, tagged = _fields(schema)
     steps, number_defaults = _steps(schema, untagged)
@@ -108,17 +109,21 @@ def message_writer(schema: type[Any]) -> Writer:  # noqa: C901
 
     # In one function, because it runs for every element of every message.
     def write_message(out: Output, values: Mapping[str, Any]) -> None:  # noqa: C901
+        """Appends the struct that `values` describes: first its untagged fields, then its tags."""
         if type(values) is entities.Sparse:
-            values = blank | values
+            values = blank | values  # Its omitted fields are null, empty or zero.
         if not known_names.issuperset(values):
+            # Each other name must be a field of another version. It is checked only once.
             for name in values.keys() - known_names:
                 entities.check_known(schema, name)
                 known_names.add(name)
         if number_defaults:
             values = {**number_defaults, **values}
+        # A step is normally one field: its name, its writer, and its encoded default or None.
         for name, write, default in steps:
             if not name:
-                # The step is a run of numbers: `default` gets their values, and `write` packs them.
+                # A step without a name writes several consecutive numbers at once. Here `default`
+                # is a function that picks them from `values`, and `write` packs them.
                 try:
                     out.tail += write(*default(values))
                 except KeyError as error:
@@ -177,6 +182,7 @@ def _fields(schema: type[Any]) -> tuple[list[_Field], dict[int, _Field]]:
         hint, kafka_type = hints[field.name], field.metadata.get("kafka_type")
         if "tag" in field.metadata:
             write = _field_writer(kafka_type, without_none(hint), compact=compact)
+            # A tagged field is omitted when it is None, so it has no null to encode.
             default = None if field.default is None else _encoded_default(field, write)
             tagged[field.metadata["tag"]] = (field.name, write, default)
         else:
@@ -186,10 +192,13 @@ def _fields(schema: type[Any]) -> tuple[list[_Field], dict[int, _Field]]:
 
 
 def _steps(schema: type[Any], untagged: Sequence[_Field]) -> tuple[list[_Step], dict[str, Any]]:
-    """Returns the steps that write the untagged fields, and the defaults of the merged fields.
+    """Returns the steps that write a struct's untagged fields, and the defaults for merged steps.
 
-    Consecutive numeric fields are merged into one step, which packs them in a single call.
+    Normally a step is one field. For speed, consecutive numeric fields are merged into one step,
+    `("", pack, getter)`, which packs them in a single call. Such a step has no defaults of its
+    own, so those of its fields are returned separately, as numbers by field name.
     """
+    # Field name -> its `struct` format, such as ">i", or None if it is no number. No arrays.
     layouts = {
         field.name: _NUMBER_FORMATS.get(field.metadata.get("kafka_type", ""))
         for field in dataclasses.fields(schema)
@@ -197,16 +206,23 @@ def _steps(schema: type[Any], untagged: Sequence[_Field]) -> tuple[list[_Step], 
     }
     steps: list[_Step] = []
     defaults = {}
-    for are_numbers, group in itertools.groupby(untagged, lambda spec: bool(layouts.get(spec[0]))):
+
+    def is_number(field: _Field) -> bool:
+        name, _, _ = field
+        return bool(layouts.get(name))
+
+    for are_numbers, group in itertools.groupby(untagged, is_number):
         fields = list(group)
         if not are_numbers or len(fields) == 1:
             steps += fields
             continue
         run = {name: str(layouts[name]) for name, _, _ in fields}
+        # For example, ">i" and ">h" become ">ih".
         pack = struct.Struct(">" + "".join(layout[1:] for layout in run.values())).pack
         steps.append(("", pack, itemgetter(*run)))
         for name, _, default in fields:
             if default is not None:
+                # The default is in its wire format, but `pack` needs the number.
                 (defaults[name],) = struct.unpack(run[name], default)
     return steps, defaults
 

@@ -64,8 +64,9 @@ class Limiter:
     def usage(self, user: str, client_id: str) -> Usage | None:
         """Returns a client's quota with its current rate, or None if the client is unlimited.
 
-        The most specific quota that matches applies, in Kafka's order. If that quota does not name
-        a user, or a client id, its rate is shared among all users, or all client ids.
+        The most specific quota that matches applies, in Kafka's order. A quota's entity is a user
+        and a client id. DEFAULT in either place matches any name, and each name gets its own rate.
+        None also matches any name, but all names then share one rate.
         """
         for entity in (
             (user, client_id),
@@ -78,8 +79,10 @@ class Limiter:
             (None, DEFAULT),
         ):
             if (bytes_per_s := self.quotas.get(entity)) is not None:
+                quota_user, quota_client_id = entity
                 rate = self._rate(
-                    None if entity[0] is None else user, None if entity[1] is None else client_id
+                    None if quota_user is None else user,
+                    None if quota_client_id is None else client_id,
                 )
                 return Usage(bytes_per_s, rate, self._clock)
         return None

@@ -44,8 +44,10 @@ class ByteRate:
         self._expire(now_s)
         count, size_s = self._windows.count, self._windows.size_s
         period_s = now_s - self._samples[0].started_s if self._samples else 0.0
-        # A shorter history is padded with whole empty windows, which lets a new client burst.
-        period_s += max(0, count - 1 - period_s // size_s) * size_s
+        # As in Kafka, a short history is padded with empty windows until it has `count - 1` whole
+        # ones. This lets a new client burst.
+        missing_windows = max(0, count - 1 - period_s // size_s)
+        period_s += missing_windows * size_s
         return bytes_per_s * period_s - self._total_bytes
 
     def _expire(self, now_s: float) -> None:

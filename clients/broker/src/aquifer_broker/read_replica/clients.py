@@ -66,14 +66,15 @@ class SourceClient:
     ) -> list[tuple[TopicIdPartition, MeasuredEnd]]:
         """Returns the source's log end offsets of at most 2,000 partitions.
 
-        If the source is Apache Kafka, the ends come from broker reports that its metadata service
-        has received within `reported_within_s`. If it consists of broker nodes, the managers get
-        them from the leaders. Both kinds of service are asked at once, and the partitions of a
-        service that fails are missing from the result.
+        If the source is Apache Kafka, its brokers report their log ends to its metadata service,
+        and only reports of the last `reported_within_s` count. If the source consists of broker
+        nodes, its managers ask the leaders. This call asks the metadata service and all managers at
+        once. If one of them fails, its partitions are missing from the result.
         """
         asked_s = asyncio.get_running_loop().time()
 
         async def of_kafka() -> list[tuple[TopicIdPartition, MeasuredEnd]]:
+            """Returns the log ends that Apache Kafka's brokers have reported."""
             describe = self._metadata.describe_source_ends.within(_ENDS_DEADLINE_S).retrying(False)
             response = await describe(
                 topic_ids=[str(tip.topic_id) for tip in partitions],
@@ -91,6 +92,7 @@ class SourceClient:
         async def of_nodes(
             manager: ManagerServiceClient,
         ) -> list[tuple[TopicIdPartition, MeasuredEnd]]:
+            """Returns the log ends that one manager gets from its broker nodes."""
             response = await manager.describe_log_ends.within(_ENDS_DEADLINE_S).retrying(False)(
                 partitions=map(tip_to_pb, partitions)
             )

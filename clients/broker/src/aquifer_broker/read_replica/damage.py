@@ -99,9 +99,13 @@ class DamagedPartitions:
     def due(self, is_served: Callable[[TopicIdPartition], bool]) -> list[TopicIdPartition]:
         """Returns the damaged partitions to load again now. Call it once a second.
 
-        A partition is due `_RETRY_S` after its last load, but only the few that have waited longest
-        are returned. That cap does not apply to partitions last loaded before another one healed,
-        since losses often have one cause. Partitions for which `is_served` is false are forgotten.
+        It first forgets the partitions for which `is_served` is false.
+
+        A partition is due `_RETRY_S` after its last load. Normally only the `_RETRIES_PER_S` that
+        have waited longest are returned.
+
+        Losses often have a common cause, however. So once any partition has healed, every due
+        partition that has not been tried since is returned too.
         """
         self._damage = {tip: damage for tip, damage in self._damage.items() if is_served(tip)}
         retry_before_s = self._now_s() - _RETRY_S

@@ -32,13 +32,18 @@ class ReadHealth:
         losses: Callable[[], Iterable[Finding]],
         outage: Callable[[], Awaitable[Finding | None]] | None = None,
     ) -> None:
-        """`losses` returns the withheld topics, and the lost segments that loads and consumers have
-        met. `outage` is a quick check whose finding counts at once.
+        """Takes the three sources of findings.
+
+        Args:
+            probe: Runs the probe once.
+            losses: Returns findings for the topics that this replica does not serve, and for the
+                lost segments that it has come across.
+            outage: A quick check for an outage of the source. Its finding needs no confirmation.
         """
         self._outage = outage
         self._probe = probe
         self._losses = losses
-        self._suspected: set[tuple[str, str]] = set()
+        self._suspected: set[tuple[str, str]] = set()  # The code and subject of each finding.
         self._confirmed: list[Finding] = []
         self._checked = asyncio.Event()
         self._gauge = FindingsGauge()
@@ -72,7 +77,8 @@ class ReadHealth:
         found = self.current()
         if outage is not None:
             found = [outage, *(finding for finding in found if _key(finding) != _key(outage))]
-        if (more := len(found) - _MAX_PARTITIONS) > 0:
+        more = len(found) - _MAX_PARTITIONS
+        if more > 0:
             cause = f"{more} more partitions have offsets that cannot be read"
             remedy = "run `aquifer status` at the source"
             found[_MAX_PARTITIONS:] = [

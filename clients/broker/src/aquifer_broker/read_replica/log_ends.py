@@ -36,15 +36,15 @@ class SourceLogEnds:
         )
 
     async def _measure(self) -> None:
-        """Fetches the log ends of the partitions that are still in doubt, and hands them over."""
+        """Fetches the source's log end for each partition that is still in doubt, and stores it."""
         for tip, hosted in tuple(self._doubted.items()):
             if not (hosted.is_leader and hosted.source.needs_end):
                 del self._doubted[tip]
         previous_poll_s, self._asked_s = self._asked_s, time.monotonic()
         wanted = list(self._doubted)
         for start in range(0, len(wanted), SOURCE_RANGES.most):
-            # Reports since the previous poll are wanted. The extra `_POLL_S` covers a report that
-            # was being committed during that poll.
+            # Apache Kafka's brokers report their log ends to the source's metadata service. Ask for
+            # the reports since the previous poll, plus `_POLL_S` for any being stored at that time.
             within_s = min(time.monotonic() - previous_poll_s + _POLL_S, _MAX_REPORT_AGE_S)
             batch = wanted[start : start + SOURCE_RANGES.most]
             for tip, end in await self._source.measured_ends(batch, within_s):

@@ -93,10 +93,12 @@ class SourcePartitions:
         self._log_ends = log_ends
         self._clock = clock
         self._open: dict[TopicIdPartition, _OpenPartition] = {}
-        self._loads: dict[TopicIdPartition, asyncio.Task[None]] = {}
+        self._loads: dict[TopicIdPartition, asyncio.Task[None]] = {}  # The loads in flight.
         self._changed: set[TopicIdPartition] = set()
-        self._cursor = 0
-        # `checked_epoch` of the closed partitions. A paused consumer must notice an election that it has slept through.
+        self._cursor = 0  # The position in the source's list of changed partitions.
+        # Topic id -> partition -> its `checked_epoch` when it was closed. That is the source's
+        # leader epoch against which consumers have checked their positions. It is restored on
+        # reopening, so that a paused consumer still notices an election at the source.
         self._closed: dict[KafkaUuid, dict[int, int | None]] = {}
         self._load_slots = asyncio.Semaphore(_CONCURRENT_LOADS)
         self._ranges: RequestBatcher[TopicIdPartition, SourceRange] = RequestBatcher(
@@ -150,7 +152,8 @@ class SourcePartitions:
     async def _refresh(self) -> None:
         """Runs one poll: closes idle partitions, follows changed ranges, and retries damaged ones.
 
-        If a database is reported to be outdated, all open partitions are suspended.
+        If the source reports that its database is outdated, its ranges cannot be trusted, so all
+        open partitions are suspended.
         """
         self._close_unused()
         await self._raise_epochs()
@@ -199,13 +202,14 @@ class SourcePartitions:
                 _suspend(opened)
                 if load := self._loads.get(tip):
                     load.cancel()
+            # A load that overlapped the call may have read another range, so poll again next time.
             if tip in loading_before or tip in self._loads:
                 continue
             self._changed.discard(tip)
             opened.checked_s = time.monotonic()
             if tiered == opened.source_range or self._hosted(tip) is not opened:
-                continue
-            if not tiered.is_known:
+                continue  # Nothing has changed, or the partition was closed during the call.
+            if not tiered.is_known:  # The source cannot tell its range, as after a rebuild.
                 _suspend(opened)
                 continue
             if tiered.start_offset > opened.hosted.log.log_start_offset:
@@ -223,14 +227,14 @@ class SourcePartitions:
         for tip, opened in tuple(self._open.items()):
             if opened.hosted.was_read:
                 opened.hosted.was_read, opened.read_s = False, now_s
-            if now_s - opened.read_s > _IDLE_S or not (
-                self._hosted(tip) and self._is_served_here(tip)
-            ):
+            is_idle = now_s - opened.read_s > _IDLE_S
+            if is_idle or not (self._hosted(tip) and self._is_served_here(tip)):
                 self._tails.discard(opened.hosted, reopen=False)
                 del self._open[tip]
                 hosted = opened.hosted
-                # If the leader epoch has not reached the floor, clients have yet to check their
-                # position. -1 equals no epoch of the source, so it forces that check on reopening.
+                # Remember the source's epoch against which clients have checked their positions. If
+                # the leader epoch has not reached the floor, that check is still to come. Remember
+                # -1 then, which matches no epoch and so forces the check on reopening.
                 is_checked = hosted.leader_epoch >= hosted.epoch_floor
                 closed = self._closed.setdefault(tip.topic_id, {})
                 closed[tip.partition] = hosted.checked_epoch if is_checked else -1
@@ -273,6 +277,7 @@ class SourcePartitions:
                 opened = self._hosted(tip)
                 is_whole = tip not in self._ends.damaged
                 if opened is not None and is_whole and _has_same_end(tiered, opened.source_range):
+                    # The state that was loaded before still holds, so the store is not read.
                     end = opened.end
                 else:
                     async with self._load_slots:
@@ -292,6 +297,7 @@ class SourcePartitions:
             hosted = self._tails.open_read_only(RemoteOnlyLog(tip, self._clock))
             if hosted is None:
                 return
+            # If the partition was open before, restore the source's epoch that its clients know.
             hosted.checked_epoch = self._closed.get(tip.topic_id, {}).pop(tip.partition, None)
             self._log_ends.watch(hosted)
             now_s = time.monotonic()
@@ -320,9 +326,11 @@ def _may_have_lost_served_records(tiered: SourceRange, before: SourceRange) -> b
         return False
     if max(before.start_offset, tiered.start_offset) >= before.end_offset:
         return False  # Nothing was served, or all of it has been deleted.
-    # The old last epoch is listed with the old end, because continuing in it discards nothing.
+    # `later_epochs` has the start offsets of the epochs that began after the tiered records. The
+    # old last epoch is listed with the old end, because continuing in that epoch discards nothing.
     epoch_starts = {before.last_epoch: before.end_offset, **dict(before.later_epochs)}
-    return min(tiered.end_offset, epoch_starts.get(tiered.last_epoch, -1)) < before.end_offset
+    last_epoch_start = epoch_starts.get(tiered.last_epoch, -1)  # -1 if it is unknown.
+    return tiered.end_offset < before.end_offset or last_epoch_start < before.end_offset
 
 
 def _has_same_end(tiered: SourceRange, before: SourceRange) -> bool:

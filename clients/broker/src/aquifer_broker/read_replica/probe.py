@@ -79,6 +79,7 @@ class SourceProbe:
         self._metadata = metadata
         self._storage = storage
         self._sample: list[TopicIdPartition] = []
+        # The partitions that have yet to be considered for the sample.
         self._unsearched: deque[TopicIdPartition] = deque()
 
     async def run(self) -> list[Finding]:
@@ -93,8 +94,8 @@ class SourceProbe:
     async def _read_sample(self) -> list[Finding]:
         """Reads the newest segment of each sampled partition, and returns a finding for each lost one.
 
-        Until some segment has been read, a loss also makes it try the partition's oldest segment,
-        to tell a single loss from an unreadable source.
+        If a newest segment is lost and no segment has been read yet, the partition's oldest segment
+        is tried too. That tells a single loss from a source of which nothing is readable.
 
         Raises:
             _UnusableError: A service of the source fails, or every segment that was tried is lost.
@@ -115,13 +116,14 @@ class SourceProbe:
             losses.append((tip, max(newest.start_offset, extent.start_offset), loss))
             if not has_read and (oldest := await self._oldest_segment(tip)) is not None:
                 has_read = await self._loss_of(oldest) is None
-        # Cached segments stay readable while the store is not.
+        # The reads may have come from a cache, so check separately that the store is available.
         with _asking(_STORAGE):
             await self._check_storage()
         if losses and not has_read:
-            # If only these partitions are lost, another sample will show it.
+            # Perhaps only these partitions are lost. Shrink the sample, so that the next run adds
+            # other partitions to it.
             self._sample = self._sample[:1]
-            error = losses[0][2]
+            _, _, error = losses[0]
             raise _UnusableError(
                 f"none of the sampled segments is readable: {error.message}",
                 "give the source's storage service that key"
@@ -132,26 +134,31 @@ class SourceProbe:
         return [unreadable(tip, offset, error.message) for tip, offset, error in losses]
 
     async def _refresh_sample(self) -> list[tuple[TopicIdPartition, SourceRange]]:
-        """Returns the sampled partitions with their extents, and keeps those that have tiered records.
+        """Updates the sample, and returns its partitions with their extents.
 
-        While the sample is too small, each call searches up to `_SEARCHED_PARTITIONS` more
-        partitions.
+        A partition leaves the sample if it has no tiered records. While the sample is too small,
+        each call considers up to `_SEARCHED_PARTITIONS` more partitions.
 
         Raises:
-            _UnusableError: It has found records only in partitions that the source cannot describe.
+            _UnusableError: Some partitions have tiered records, but the source knows the extent of
+                none of them.
         """
         tips = self._sample
         if len(tips) < _SAMPLED_PARTITIONS:
-            unsearched = self._unsearched = self._unsearched or deque(self._partitions())
+            if not self._unsearched:
+                self._unsearched = deque(self._partitions())
+            unsearched = self._unsearched
             count = min(len(unsearched), _SEARCHED_PARTITIONS)
             tips = [*tips, *(unsearched.popleft() for _ in range(count))]
         tips = list(filter(self._is_known, dict.fromkeys(tips)))
         with _asking(_METADATA):
             extents = await self._ranges(tips)
-        tiered = [item for item in zip(tips, extents, strict=True) if _has_records(item[1])]
+        tiered = [
+            (tip, extent) for tip, extent in zip(tips, extents, strict=True) if _has_records(extent)
+        ]
         found = [(tip, extent) for tip, extent in tiered if extent.is_known]
         if tiered and not found:
-            tip = tiered[0][0]
+            tip, _ = tiered[0]
             self._sample = [tip]
             raise _UnusableError(
                 f"no leader has reported {tip.topic}-{tip.partition} to the source's database, as after a rebuild",
@@ -159,6 +166,7 @@ class SourceProbe:
             )
         sample, rest = found[:_SAMPLED_PARTITIONS], found[_SAMPLED_PARTITIONS:]
         if rest:
+            # These partitions qualify too, so they are considered first when the sample has room.
             self._unsearched.extendleft(tip for tip, _ in reversed(rest))
         self._sample = [tip for tip, _ in sample]
         return sample
@@ -201,8 +209,9 @@ class SourceProbe:
     async def _loss_of(self, segment: RemoteLogSegmentMetadata) -> AquiferError | None:
         """Test-reads a segment, and returns the error if it is lost, or else None.
 
-        Storage decodes the segment's last chunk. No batch fits in the limit of one byte, so no
-        records are sent. Any other failure than a loss or a quota raises `_UnusableError`.
+        The read asks for the last offset, so the storage service decodes the segment's last chunk.
+        Its limit is one byte, so no records are sent. A failure that is neither a loss nor an
+        exceeded quota raises `_UnusableError`.
         """
         records = self._storage.fetch_records(segment, segment.end_offset, 1, min_one_batch=False)
         with _asking(_STORAGE):

@@ -63,8 +63,8 @@ class TieredEnds:
                 return end
             offset, cause = load.loss
             is_accepted = any(gap.accepted and offset in gap.offsets for gap in extent.gaps)
-            # Metadata also lacks a segment that was deleted after the range was read, so an
-            # unlisted segment is reported only if the previous load found damage too.
+            # `is_unlisted` means that the metadata lacks the last segment. It may be lost, or
+            # may just have been deleted. It is reported only if the previous load found damage too.
             is_certain = not load.is_unlisted or tip in self.damaged
             is_reported = is_certain and not is_accepted
             damage = Damage(
@@ -106,17 +106,19 @@ class _Load:
         """
         extent = self._extent
         start, end = extent.start_offset, extent.end_offset
+        # If a leader epoch is known to begin at `end`, it becomes the lineage's last entry.
         next_epoch_entries = (
             [LeaderEpochEntry(extent.next_epoch, end)] if extent.next_epoch >= 0 else []
         )
-        if end <= start:
+        if end <= start:  # Nothing is tiered.
             return TieredEnd(end, end, next_epoch_entries)
         last_segment = await self._metadata.remote_log_segment_metadata(
             self._tip, extent.last_epoch, end - 1
         )
         epochs = stable_offset = None
         if last_segment is None:
-            self.loss, self.is_unlisted = (end - 1, "the source has no segment with it"), True
+            self.loss = (end - 1, "the source has no segment with it")
+            self.is_unlisted = True
         elif last_segment.end_offset + 1 == end:
             epochs, stable_offset = await asyncio.gather(
                 self._stored_lineage(last_segment), self._stable_offset(last_segment)
@@ -124,7 +126,9 @@ class _Load:
         else:
             # The segment reaches past the extent, so its snapshot does not describe the end.
             epochs = await self._stored_lineage(last_segment)
-        if epochs is None and (epochs := await self._derived_lineage()) is None:
+        if epochs is None:
+            epochs = await self._derived_lineage()
+        if epochs is None:
             return None
         tiered_epochs = (entry for entry in epochs if entry.start_offset < end)
         lineage = LeaderEpochCache([*tiered_epochs, *next_epoch_entries])
@@ -171,8 +175,8 @@ class _Load:
     async def _earlier_stable_offset(self, lineage: LeaderEpochCache) -> int | None:
         """Returns a lower bound of the last stable offset, from the snapshots of earlier segments.
 
-        The newest readable snapshot is used. If none is readable, the result is the extent's start,
-        or None if segments are lost and no accepted gap covers the whole extent.
+        The newest readable snapshot is used. If none is readable, the only bound is the extent's
+        start. Returns None if that bound would hide a loss.
         """
         start, end = self._extent.start_offset, self._extent.end_offset
         earlier = [
@@ -184,7 +188,8 @@ class _Load:
         for segment in _spread(earlier):
             if (stable_offset := await self._stable_offset(segment)) is not None:
                 return stable_offset
-        # A log that ends at its start would look empty to read_committed consumers.
+        # With the stable offset at the start, read_committed consumers see an empty log. After
+        # a loss, that is right only if an operator has accepted the loss of the whole extent.
         is_given_up = any(
             gap.accepted and gap.start_offset <= start and end <= gap.end_offset
             for gap in self._extent.gaps
@@ -202,9 +207,10 @@ class _Load:
             transactions = open_transactions(snapshot or b"")
         except CorruptIndexError:
             return None
-        # If a later segment is lost, a transaction whose outcome the snapshot records counts as
-        # ended, because that outcome stands in for its marker. `SegmentOutcomes` hides the aborted
-        # records.
+        # The snapshot lists the transactions that are open at the segment's end. For some, it also
+        # says how they ended later (`committed` is not None). Normally all count as open. But if a
+        # later segment is lost, their markers may be lost with it. Those with a known outcome then
+        # count as ended, and `SegmentOutcomes` hides the aborted records from consumers.
         is_before_loss = self.loss is not None and segment.end_offset < self.loss[0]
         open_first_offsets = (
             first_offset
@@ -230,9 +236,10 @@ def _ends_in(segment: RemoteLogSegmentMetadata, lineage: LeaderEpochCache) -> bo
 
 
 def _spread(segments: Sequence[RemoteLogSegmentMetadata]) -> Iterator[RemoteLogSegmentMetadata]:
-    """Yields the first segments one by one, then others at growing intervals, and the last one.
+    """Yields a sample of segments for the caller to try until one is readable.
 
-    A partition that is lost as a whole thus costs few requests.
+    The sample has the first `_TRIED_IN_A_ROW` segments, then segments at growing intervals, and
+    always the last one. If all segments are lost, the caller thus makes only a few requests.
     """
     index = 0
     while index < len(segments) - 1:

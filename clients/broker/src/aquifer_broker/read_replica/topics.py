@@ -73,6 +73,7 @@ class SourceTopicsFollower:
         if not self._is_in_charge:
             self._is_kafka = self._failure = None
             return
+        # `_is_kafka` is set once the source has listed its topics.
         was_succeeding = self._is_kafka is not None and self._failure is None
         try:
             is_changed = await self._apply_topics()
@@ -97,8 +98,10 @@ class SourceTopicsFollower:
             topic.topic_id: topic for topic in listed.topics if self._pattern.fullmatch(topic.name)
         }
         absent = [topic for topic in view.topics.values() if topic.topic_id not in wanted]
+        # After a rebuild of its database, the source may omit topics that still exist.
         unreported = await self._unreported(absent, listed)
         removed = [topic.topic_id for topic in absent if topic.topic_id not in unreported]
+        # A topic has changed if it has more partitions, or its protection at the source is new.
         new_or_changed = [
             topic
             for topic in wanted.values()
@@ -122,9 +125,10 @@ class SourceTopicsFollower:
     ) -> set[KafkaUuid]:
         """Returns the ids of the topics that must be kept although the source does not list them.
 
-        These are the topics in `absent` that have tiered records, but that no leader has reported
-        to the source's database. That happens after a rebuild, until Kafka's brokers report again.
-        A deleted topic differs, because the database keeps its last report.
+        An Apache Kafka source knows its topics from its brokers' reports. After a rebuild of its
+        database, it omits each topic until a leader reports that topic again. Such a topic has
+        tiered records, but none of its ranges `is_known`. A deleted topic does have known ranges,
+        because the database keeps the last report.
         """
         if not (absent and listed.is_apache_kafka):
             return set()
@@ -139,7 +143,8 @@ class SourceTopicsFollower:
         with_records = {
             tip.topic_id for tip, tiered in ranges if tiered.start_offset < tiered.end_offset
         }
-        return with_records - {tip.topic_id for tip, tiered in ranges if tiered.is_known}
+        reported = {tip.topic_id for tip, tiered in ranges if tiered.is_known}
+        return with_records - reported
 
     async def _report_lag(self) -> None:
         """Measures the lag behind the source, and reports it to the replica's metadata service.
@@ -147,7 +152,8 @@ class SourceTopicsFollower:
         If the source fails, the previous figures are reported with the error, which is then raised.
         Nothing is reported before the first attempt to match the topics.
         """
-        if not self._is_in_charge or (self._is_kafka is None and self._failure is None):
+        has_attempted = self._is_kafka is not None or self._failure is not None
+        if not self._is_in_charge or not has_attempted:
             return
         failure = self._failure
         if failure is None:
@@ -163,10 +169,12 @@ class SourceTopicsFollower:
     async def _lags(self) -> pb.ReadReplicaReport:
         """Returns how far the tiered records trail the source's log ends, in total and by topic.
 
-        Only the topics that lag most are listed. `tiered_until_ms` is the lowest timestamp of the
-        newest tiered record among the partitions that are or may be behind, or -1 if there is none.
+        Only the topics that lag most are listed. `tiered_until_ms` is the time up to which all
+        records are tiered. Each partition that may be behind has a newest tiered timestamp, and
+        `tiered_until_ms` is the oldest of those, or -1 if there is none.
         """
-        # The managers are asked in any case, because every read needs one.
+        # Ask the managers even if the source is Apache Kafka. Every read needs a manager, so this
+        # report should fail if none responds.
         ends: LogEnds = await self._source.node_log_ends()
         if self._is_kafka:
             ends = await self._source.kafka_log_ends(self._cluster_id)
@@ -175,13 +183,13 @@ class SourceTopicsFollower:
         topics = {name: pb.ReplicaLag(topic=name, tiered_until_ms=-1) for name in self._view.topics}
         for tip, tiered in zip(tips, await self._source.ranges(tips), strict=True):
             log_end = ends.get((str(tip.topic_id), tip.partition))
+            may_be_behind = log_end is None or log_end > tiered.end_offset
             for lag in (total, topics[tip.topic]):
                 lag.partitions += 1
-                lag.unknown_partitions += log_end is None
+                if log_end is None:
+                    lag.unknown_partitions += 1
                 lag.offsets_behind += max(0, (log_end or 0) - tiered.end_offset)
-                if (
-                    log_end is None or log_end > tiered.end_offset
-                ) and tiered.max_timestamp_ms >= 0:
+                if may_be_behind and tiered.max_timestamp_ms >= 0:
                     is_first = lag.tiered_until_ms < 0
                     if is_first or tiered.max_timestamp_ms < lag.tiered_until_ms:
                         lag.tiered_until_ms = tiered.max_timestamp_ms
@@ -194,7 +202,8 @@ class SourceTopicsFollower:
 def _in_batches(topics: Sequence[SourceTopic]) -> Iterator[list[SourceTopic]]:
     """Splits topics into batches of about `_PARTITIONS_PER_CALL` partitions.
 
-    That keeps each database transaction short, which matters because leases wait for it.
+    Each batch is one database transaction. It must be short, because the brokers' leases wait for
+    it to end.
     """
     batch: list[SourceTopic] = []
     partition_count = 0

@@ -36,6 +36,7 @@ class PendingCommits:
         def complete(outcome: ErrorCode) -> None:
             del self._pending[complete]
             on_outcome(outcome)
+            # After the last outcome, wake `wait` if it is waiting.
             if not self._pending and self._done is not None and not self._done.done():
                 self._done.set_result(None)
 

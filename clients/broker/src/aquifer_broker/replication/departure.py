@@ -85,10 +85,14 @@ class Departure:
     async def wait(self, skip_grace: asyncio.Event) -> None:
         """Waits until this broker may shut down.
 
-        That is when its ISRs can spare it, no other broker keeps running, `max_wait_ms` has passed,
-        or `skip_grace` is set. Brokers that do not answer count as stopped only after `_SILENCE_S`.
+        The wait ends as soon as one of these holds:
+
+        - Its partitions keep their minimum ISR without it.
+        - No other broker keeps running, so that waiting cannot help.
+        - `max_wait_ms` has passed, or `skip_grace` is set.
         """
         self.intent = Intent.LEAVING
+        # If no partition is endangered even with no broker staying, the others need not be asked.
         if (
             not self._settings.max_wait_ms
             or skip_grace.is_set()
@@ -105,12 +109,15 @@ class Departure:
                 for broker_id, intent in intents.items()
                 if intent in (Intent.RUNNING, Intent.WAITING)
             }
-            if not (endangered := self._endangered(staying)):
+            endangered = self._endangered(staying)
+            if not endangered:
                 return
             now_s = time.monotonic()
             if Intent.RUNNING in intents.values():
                 saw_running_broker_s = now_s
             elif None not in intents.values() or now_s - saw_running_broker_s >= _SILENCE_S:
+                # No broker says that it is running. One that does not answer (None) may be, and
+                # counts as stopped only after `_SILENCE_S`.
                 logger.info("no_other_broker_keeps_running")
                 return
             if skip_grace.is_set() or now_s >= deadline_s:
@@ -125,7 +132,8 @@ class Departure:
                     **self._describe(endangered, staying),
                 )
             self.intent = Intent.WAITING
-            # The jitter separates brokers that have each given way to the other.
+            # Two brokers may each have waited because the other was leaving. After a random pause,
+            # one of them asks first, finds the other WAITING, and may leave.
             with suppress(TimeoutError):
                 await asyncio.wait_for(skip_grace.wait(), random.uniform(0, 2 * _PAUSE_S))
             self.intent = Intent.LEAVING
@@ -133,8 +141,8 @@ class Departure:
     def _endangered(self, staying: Collection[int]) -> list[Replica]:
         """Returns the partitions that would fall below their minimum ISR if only `staying` remained.
 
-        Only partitions with this broker in their ISR count. Those without a spare replica are left
-        out, because no wait would help them.
+        Only partitions with this broker in their ISR count. A partition whose replication factor
+        does not exceed its minimum ISR is left out, because no wait would help it.
         """
         return [
             replica
@@ -146,6 +154,7 @@ class Departure:
 
     def _describe(self, endangered: list[Replica], staying: Collection[int]) -> dict[str, object]:
         """Returns log fields that name the endangered partitions and the brokers that they wait for."""
+        # A replica is awaited if it is out of sync, or if its broker is not staying.
         awaited = {
             replica
             for partition in endangered

@@ -213,8 +213,7 @@ class FetchSessions:
     def _apply_request(self, session: _Session, request: FetchRequest, response: _Response) -> None:
         """Updates the session from a request, and records the follower's progress in each partition.
 
-        Progress is recorded for the partitions that the request names, and for those in whose ISR
-        the follower is missing. Errors and diverging epochs are added to `response`.
+        Errors and diverging epochs are added to `response`.
         """
         for forgotten in request.forgotten_topics_data:
             for partition in forgotten.partitions:
@@ -228,6 +227,8 @@ class FetchSessions:
                 else:
                     named[found] = None
         broker_epoch = request.replica_state.replica_epoch if request.replica_state else -1
+        # An incremental request omits idle partitions. Where the follower is outside the ISR, they
+        # count as fetched anyway, so that it can rejoin. `session.mark` refills `outside_isr`.
         fetched, session.outside_isr = named | session.outside_isr, {}
         for entry in fetched:
             if (rejection := _rejection(session, entry)) is not None:
@@ -271,13 +272,15 @@ class FetchSessions:
     async def _poll(self, session: _Session, response: _Response, max_wait_s: float) -> None:
         """Fills the response, waiting up to `max_wait_s` until there are records or errors to send.
 
-        Partitions with only new watermarks shorten the wait, and are added at its end.
+        A partition that has new watermarks but no records does not end the wait at once. It only
+        shortens the wait, in case records follow soon, and is added when the wait ends.
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + max_wait_s
         watermarks_only: dict[_Entry, None] = {}
         while True:
             session.wakeup.clear()
+            # `wait_s` is how much longer an empty response may be held back.
             wait_s = await self._collect(session, response, watermarks_only)
             now_s = loop.time()
             deadline_s = min(deadline_s, now_s + wait_s)
@@ -299,9 +302,9 @@ class FetchSessions:
     ) -> float:
         """Adds the records and errors of the session's changed entries to the response.
 
-        Entries that have no records but need new watermarks are put in `watermarks_only` instead.
-        They are *awaited*, and linger only briefly, if a deletion of records, the ISR or the
-        follower's consumers may be waiting for the follower to get them.
+        An entry that has no records, but must still be sent, is put in `watermarks_only` instead.
+        It may *linger*, which means that it waits a moment in case records follow. It lingers only
+        briefly if it is *awaited*: something may be waiting for the follower to receive it.
 
         Returns:
             The longest time that an empty response may still be held back.
@@ -315,15 +318,14 @@ class FetchSessions:
                 wait_s = min(wait_s, await self._read(session, entry, response))
             else:
                 session.changed.pop(entry, None)
-                # An entry without records tells a follower that is not synced yet that it has the
-                # whole log.
-                log, (sent_high_watermark, sent_log_start) = (
-                    entry.partition.log,
-                    entry.sent_watermarks,
-                )
+                log = entry.partition.log
+                sent_high_watermark, sent_log_start = entry.sent_watermarks
+                # DeleteRecords waits for a new log start to arrive. The ISR waits for a follower
+                # that is not synced, which learns from an empty entry that it has the whole log.
                 is_awaited = log.log_start_offset != sent_log_start or not entry.is_synced
                 if is_awaited or log.high_watermark != sent_high_watermark:
                     watermarks_only[entry] = None
+                    # Consumers that read from the follower wait for its high watermark.
                     is_awaited |= self._has_selector or log.config.diskless_enable
                     wait_s = min(wait_s, _AWAITED_LINGER_S if is_awaited else _WATERMARK_LINGER_S)
         return wait_s
@@ -344,6 +346,8 @@ class FetchSessions:
         records: Buffer = b""
         error, offset = ErrorCode.none, position.fetch_offset
         try:
+            # Try the recent appends in memory first. As in Kafka, only the response's first batch
+            # may exceed the size limit.
             records = partition.log.read_now(offset, max_bytes, _LOG_END) or await _read_file(
                 partition.log, offset, max_bytes, min_one_batch=not response.size_bytes
             )
@@ -389,7 +393,7 @@ def _rejection(session: _Session, entry: _Entry) -> ErrorCode | FetchEpochEndOff
     divergence = entry.partition.divergence(offset, entry.position.last_fetched_epoch)
     if divergence is not None:
         epoch, end_offset = divergence
-        if epoch < 0:
+        if epoch < 0:  # This log knows no end for the follower's epoch.
             return ErrorCode.offset_out_of_range
         return {"epoch": epoch, "end_offset": end_offset}
     if not log.held_start_offset <= offset <= log.log_end_offset:
@@ -409,8 +413,9 @@ def _reject(
 ) -> None:
     """Adds an entry's error or diverging epoch to the response, and drops it from the session."""
     if reason is ErrorCode.offset_out_of_range:
-        # The follower restarts its log at the reported log start. Reporting the kept start instead
-        # gives it the deleted records that await tiering too.
+        # The follower will restart its log at the log start that is reported here. Report the kept
+        # start, which may be lower. The follower then also replicates the deleted records that
+        # have yet to be tiered for the trash.
         response.add_entry(entry, reason)["log_start_offset"] = (
             entry.partition.log.kept_start_offset
         )

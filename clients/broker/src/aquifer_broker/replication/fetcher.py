@@ -101,7 +101,9 @@ class ReplicaFetcher:
         self._changed: dict[SessionKey, None] = {}
         self._session: dict[SessionKey, _Followed] = {}
         self._session_id = self._session_epoch = 0
-        self._is_polling = self._has_additions = False
+        self._is_polling = False  # Whether a Fetch request is in flight.
+        # Whether a partition has something to send that must not wait for that request to end.
+        self._has_additions = False
         self._repairs = TaskOwner()
         self._bootstraps = asyncio.Semaphore(_CONCURRENT_BOOTSTRAPS)
         self._settings = context.settings
@@ -149,8 +151,9 @@ class ReplicaFetcher:
     async def _fetch_round(self) -> None:
         """Fetches repeatedly while there are partitions to follow. A failure resets the session.
 
-        It returns after `_ROUND_S`, or at the first success after a failure, so that the
-        supervising loop registers the success. The next round then starts at once.
+        The supervising loop counts a success only when this method returns. It therefore returns
+        after `_ROUND_S`, or at the first success after a failure. It wakes the loop before it
+        returns, so that fetching continues at once.
         """
         loop = asyncio.get_running_loop()
         ends_s = loop.time() + _ROUND_S
@@ -210,20 +213,20 @@ class ReplicaFetcher:
             metrics.replicated(size_bytes)
 
     def _next_request(self) -> dict[str, Any]:
-        """Builds the next incremental Fetch request from `_changed`, and updates `_session` to match.
-
-        Both `named` and `forgotten` are keyed by topic id, which is `key[0]`.
-        """
+        """Builds the next incremental Fetch request from `_changed`, and updates `_session`."""
         context = self._context
+        # By topic id: the partitions to add to the session or update, and those to remove from it.
         named: defaultdict[int, list[dict[str, int]]] = defaultdict(list)
         forgotten: defaultdict[int, list[int]] = defaultdict(list)
         for key in tuple(self._changed):
+            topic_id, partition = key
             followed = self._followed.get(key)
-            if followed is not None and (position := self._position(followed)) is not None:
+            position = None if followed is None else self._position(followed)
+            if followed is not None and position is not None:
                 self._session[key] = followed
-                named[key[0]].append(position)
+                named[topic_id].append(position)
             elif self._session.pop(key, None) is not None:
-                forgotten[key[0]].append(key[1])
+                forgotten[topic_id].append(partition)
         self._changed.clear()
         return {
             "replica_state": {
@@ -249,7 +252,8 @@ class ReplicaFetcher:
         if followed.is_paused or not log.is_online:
             return None
         if log.is_restructuring:
-            # The leader counts a position as replicated, so a truncation in progress must be durable first.
+            # A truncation may be in progress. The leader takes everything below the fetch offset as
+            # replicated, so no offset is sent until the truncation is durable.
             self._delay(followed, _MIN_BACKOFF_S)
             return None
         if follower.must_flush(self._settings.node_id):
@@ -262,7 +266,8 @@ class ReplicaFetcher:
                 return None
             max_bytes = rate.limit(max_bytes)
         followed.sent_offset = log.log_end_offset
-        # The leader must not hear of a higher log start before it is checkpointed.
+        # The leader must not hear of a higher log start before it is checkpointed. Until then,
+        # `earlier_starts` has the start that it replaced.
         followed.sent_start_offset = min([log.log_start_offset, *followed.earlier_starts])
         return {
             "partition": followed.key[1],
@@ -301,7 +306,8 @@ class ReplicaFetcher:
                 rate.record(len(data.records))
             await follower.append(data.records, followed.sent_offset)
         elif follower.last_fetched_epoch != follower.leader_epoch:
-            # A response without records means that this log equals the leader's.
+            # A response without records means that this log equals the leader's. The next request
+            # reports the leader's epoch, by which the leader knows that this follower is synced.
             await follower.mark_synced()
             self._changed[followed.key] = None
         previous_start = log.log_start_offset
@@ -310,20 +316,23 @@ class ReplicaFetcher:
             previous_start < log.log_start_offset == log.local_log_start_offset
         )
         if start_rose_in_local_log:
+            # Keep reporting the previous start until the new one is checkpointed.
             followed.earlier_starts.append(previous_start)
             self._repairs.start(self._save_start(followed, previous_start))
         followed.failures, followed.last_error = 0, ""
         if data.records or log.log_start_offset != followed.sent_start_offset:
             self._changed[followed.key] = None
         if log.may_lack_records and log.log_end_offset >= data.high_watermark:
-            # Only committed records are tiered, so remote storage has nothing beyond this log.
+            # This log had lost files, and might have lacked records that are in remote storage. It
+            # has caught up with the high watermark, and only committed records are tiered, so that
+            # doubt can be cleared.
             self._repair(followed, log.confirm_records)
 
     async def _save_start(self, followed: _Followed, previous_start: int) -> None:
-        """Checkpoints a raised log start, with retries, and only then lets the leader hear of it.
+        """Checkpoints a raised log start, with retries, and only then reports it to the leader.
 
-        Otherwise a crash and an election would undo DeleteRecords. Until then, the leader is sent
-        `previous_start`.
+        Until then, fetches report `previous_start`. Without a checkpoint, this broker could crash,
+        forget the new start and become the leader, which would undo a DeleteRecords.
         """
         while followed.follower.is_current:
             try:
@@ -353,12 +362,14 @@ class ReplicaFetcher:
             try:
                 await work()
                 if log.log_end_offset != end_offset:
-                    # A stale recovery point would exempt the records that come next from crash recovery.
+                    # After a truncation, the checkpointed recovery point may be beyond the log end.
+                    # Crash recovery would then wrongly take the next records as flushed.
                     await self._context.write_checkpoints()
             except Exception as error:
                 self._fail(followed, error)
             else:
-                # Repairs that follow each other without progress slow down like failures.
+                # A repair counts as a failure until the next successful fetch. The first repair
+                # resumes at once, but repeated ones back off.
                 self._delay(
                     followed, self._backoff.delay_s(followed.failures) if followed.failures else 0
                 )

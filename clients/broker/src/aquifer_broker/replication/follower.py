@@ -55,8 +55,10 @@ class FollowerLog:
         self.log = partition.log
         self.leader_epoch = partition.leader_epoch
         self._is_closed = False
-        self._synced_offset = -1
-        self._leader_high_watermark = self._flushed_offset = -1
+        self._synced_offset = -1  # The log end at which the log was found to equal the leader's.
+        self._leader_high_watermark = -1  # From the leader's last response.
+        # The log end and the monotonic time at the last `flush`.
+        self._flushed_offset = -1
         self._flushed_s = -inf
 
     def close(self) -> None:
@@ -80,6 +82,7 @@ class FollowerLog:
         The leader counts this replica as synced once it reports the current leader epoch.
         """
         if self._synced_offset == self.log.log_end_offset:
+            # The log equals the leader's, although it has no record of the leader's epoch.
             return self.leader_epoch
         epoch = self.log.latest_epoch
         return -1 if epoch is None else epoch
@@ -87,15 +90,18 @@ class FollowerLog:
     def must_flush(self, node_id: int) -> bool:
         """Returns whether the log must be flushed before the next fetch.
 
-        It must if that fetch may complete a reassignment to this broker while the log is not on
-        disk. The reassignment then deletes a replica, so a power failure here could lose the whole
-        log. Under steady writes, a replica that flushed before every fetch would never catch up, so
-        the last second's records may stay unflushed, as they may on the leader.
+        This concerns only a replica that a reassignment is adding. Once it has caught up, its next
+        fetch may complete the reassignment, which deletes the old replica. If the new one were not
+        on the disk by then, a power failure here could lose the whole log.
+
+        It flushes at most once a second, because under steady writes it would otherwise never catch
+        up. The last second's records may thus stay unflushed, as they may on the leader.
         """
         log = self.log
         return (
             node_id in self.partition.info.adding_replicas
             and log.log_end_offset >= self._leader_high_watermark
+            # Something has been appended since the last flush.
             and log.log_end_offset not in (log.recovery_point, self._flushed_offset)
             and time.monotonic() - self._flushed_s >= _BETWEEN_FLUSHES_S
         )
@@ -118,7 +124,8 @@ class FollowerLog:
         """Appends the leader's batches, which were fetched from `fetch_offset`."""
         log = self.log
         if not log.size_bytes and log.log_start_offset == fetch_offset:
-            # DeleteRecords can leave the log start inside a batch, which is replicated whole.
+            # DeleteRecords can leave the log start inside a batch. The leader sends it whole,
+            # so this empty log must restart at the batch's base offset to accept it.
             first = next(iter_batches(records), None)
             if first is not None and first.base_offset < fetch_offset:
                 await log.truncate_fully_and_start_at(first.base_offset, admit=self._check_current)
@@ -156,7 +163,9 @@ class FollowerLog:
             )
         else:
             if offset < log.log_end_offset:
-                # Only uncommitted records go, so the log keeps the epoch by which elections rank it.
+                # Elections rank logs by their latest epoch, which the truncation may lower. Only
+                # uncommitted records are removed, so the log keeps its rank: that epoch is saved
+                # as its synced epoch.
                 end = read_log_end(log)
                 await self._save_synced_epoch(max(end.leader_epoch, end.synced_epoch), offset)
             await log.truncate_to(offset, admit=self._check_current)
@@ -220,6 +229,7 @@ class FollowerLog:
             tip = self.log.topic_id_partition
             request = LOCAL_START_REQUEST.pack(tip.topic_id.raw, tip.partition, self.leader_epoch)
             answer = await leader.call(RequestKind.FIND_LOCAL_START, request)
+            # The answer is empty if the other broker does not lead in this epoch.
             self._raise_on_error(ErrorCode.none if answer else ErrorCode.not_leader_or_follower)
             local_start, epoch = LOCAL_START_ANSWER.unpack(answer)
             return local_start, epoch

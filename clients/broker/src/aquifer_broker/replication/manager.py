@@ -65,15 +65,17 @@ class ReplicaManager:
         self.sessions = FetchSessions(
             partitions, self._leader_throttle, has_selector=bool(settings.selector)
         )
-        self._fetchers: dict[int, ReplicaFetcher] = {}
-        self._unstarted: list[ReplicaFetcher] = []
+        self._fetchers: dict[int, ReplicaFetcher] = {}  # By the leader's broker id.
+        self._unstarted: list[ReplicaFetcher] = []  # New fetchers, which `_check` starts.
         self._assigned: dict[Partition, ReplicaFetcher] = {}
         self._unsettled: ChangedLogs[Replica] = ChangedLogs()
         self._checkpointing = asyncio.Lock()
+        # How many calls of `_write_checkpoints` have begun, and how many a finished write covers.
         self._checkpoints_requested = self._checkpoints_written = 0
         self._loop = SupervisedLoop(
             "replica manager",
             self._check,
+            # At least twice in each `replica.lag.time.max.ms`.
             interval_s=min(_CHECK_INTERVAL_S, settings.max_lag_ms / 2000),
         )
         self._fetching = AsyncExitStack()
@@ -135,12 +137,10 @@ class ReplicaManager:
         return sum(fetcher.failed_partitions for fetcher in tuple(self._fetchers.values()))
 
     async def _check(self) -> None:
-        """Starts new fetchers, checks the followers of unsettled partitions, and reviews a withdrawal.
-
-        A partition that is still unsettled is marked for the next check.
-        """
+        """Starts new fetchers, and checks the ISRs of the partitions led here."""
         while self._unstarted:
             await self._fetching.enter_async_context(self._unstarted.pop())
+        # `take` empties the set. Put back the partitions that will need the next check too.
         changed = self._unsettled.take()
         for partition in changed:
             if not partition.is_settled:
@@ -149,6 +149,7 @@ class ReplicaManager:
         for partition in changed:
             partition.check_followers(cut_off)
         if self._lease is not None:
+            # A withdrawal may be waiting for followers to catch up or to leave an ISR.
             self._lease.review_withdrawal()
 
     def guard_withdrawals(self, lease: BrokerLease) -> None:
@@ -159,9 +160,10 @@ class ReplicaManager:
         )
 
     def _cut_off_followers(self) -> set[int]:
-        """Returns the brokers that cannot reach this one and have withdrawn.
+        """Returns the withdrawn brokers that have announced that they cannot reach this one.
 
-        Writes need not wait `replica.lag.time.max.ms` for them.
+        They are removed from this broker's ISRs early, so that writes do not wait for them until
+        `replica.lag.time.max.ms` has passed. If this broker has withdrawn too, none is returned.
         """
         own = self._view.brokers.get(self._settings.node_id)
         if own is None or own.is_withdrawn:

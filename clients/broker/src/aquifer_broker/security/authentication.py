@@ -144,9 +144,8 @@ class Authenticator:
     async def _step(self, client: Client, token: bytes) -> bytes | None:
         """Passes a client's token to its exchange. Returns the token to send back, or None on failure.
 
-        A failure rejects the client, and is delayed by `failed_login_delay_ms`. A re-authentication
-        also fails if it names another user. On completion, the client gets its principal and its
-        expiry time.
+        A failure rejects the client, and is delayed by `failed_login_delay_ms`. When the exchange
+        completes, the client gets its principal and its expiry time.
         """
         exchange, listener = client.sasl, self._config.listeners[client.listener]
         assert exchange is not None
@@ -159,15 +158,18 @@ class Authenticator:
             response, reason = None, error.message
         principal = f"User:{exchange.user}"
         if exchange.refusal:
-            # OAUTHBEARER answers a refused token with a challenge, and fails at the next step. The
-            # failure is recorded with the challenge, because many clients leave without replying.
+            # OAUTHBEARER refuses a token in two steps. The first returns an error challenge, and
+            # the second, after the client's reply, returns None. The failure is audited and delayed
+            # at the first step, because many clients leave without replying.
             if response is None:
                 client.is_rejected = True
             else:
                 _record_failure(client, ANONYMOUS, exchange.refusal)
                 await asyncio.sleep(listener.failed_login_delay_ms / 1000)
             return response
-        if response is None or client.principal not in (None, principal):
+        # A client that authenticates again must remain the same user.
+        changes_user = client.principal not in (None, principal)
+        if response is None or changes_user:
             _reject(client, principal, reason)
             await asyncio.sleep(listener.failed_login_delay_ms / 1000)
             return None
@@ -187,8 +189,11 @@ class Authenticator:
         """
         listener = self._config.listeners[client.listener]
         max_ms = listener.reauth_ms_by_mechanism.get(exchange.mechanism, listener.max_reauth_ms)
-        left_ms = min(max_ms or math.inf, (exchange.expires_s - time.time()) * 1000)
-        return None if left_ms == math.inf else int(min(max(left_ms, 0), _MAX_LIFETIME_MS))
+        until_expiry_ms = (exchange.expires_s - time.time()) * 1000
+        left_ms = min(max_ms or math.inf, until_expiry_ms)  # A limit of 0 means none.
+        if left_ms == math.inf:
+            return None
+        return int(min(max(left_ms, 0), _MAX_LIFETIME_MS))
 
 
 def _reject(client: Client, claimed: str, reason: str) -> None:

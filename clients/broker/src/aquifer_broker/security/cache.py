@@ -37,14 +37,16 @@ class AccessCache:
     def __init__(self, log_dirs: Sequence[Path], *, allow_by_default: bool) -> None:
         self.state = access.AccessState(version=0, suspended=True)
         self.index = AclIndex((), default=False)
+        # (user name, mechanism) -> credential.
         self._verifiers: dict[tuple[str, str], access.ScramCredential] = {}
         self._checkpoints = [log_dir / _CHECKPOINT for log_dir in log_dirs]
         self._allow_by_default = allow_by_default
         self._is_loaded = False
+        # Lets concurrent refreshes share one call of `_sync`.
         self._syncs: RequestBatcher[None, None] = RequestBatcher(
             self._sync, most_together=_SYNCED_TOGETHER
         )
-        self.store: access.AccessStore
+        self.store: access.AccessStore  # The owner sets it before the first load.
 
     def verifier(self, name: str, mechanism: str) -> access.ScramCredential | None:
         """A stored credential that is in force."""

@@ -56,9 +56,8 @@ class Security:
             config.lasting_dirs, allow_by_default=config.allow_everyone_if_no_acl
         )
         self.oauth: OAuth | None = None
-        if with_oauth := {
-            listener.name: listener.oauth for listener in listeners if listener.oauth
-        }:
+        with_oauth = {listener.name: listener.oauth for listener in listeners if listener.oauth}
+        if with_oauth:
             from aquifer_broker.security.oauth import components  # noqa: PLC0415
 
             self.oauth = components.OAuth(with_oauth)
@@ -135,17 +134,18 @@ class Security:
     def _warn_of_unused_oauth_settings(self) -> None:
         """Logs the OAuth settings that have no effect.
 
-        These are the settings for obtaining a token, which a broker never does, and all OAUTHBEARER
-        settings if no listener has that mechanism.
+        A broker only validates tokens, so the *login* settings, which obtain a token, never have an
+        effect. If no listener has OAUTHBEARER, no other setting of that mechanism has one either.
         """
-        # Without a SASL listener, `_warn_of_misconfiguration` already names the keys that have no
-        # "listener." prefix.
+        # `users` is empty if there is no SASL listener. `_warn_of_misconfiguration` then logs the
+        # broker-wide SASL keys, so only those with a "listener." prefix are considered here.
         given = [
             key for key in self._broker.properties if self.users or key.startswith("listener.")
         ]
         unused = list(filter(is_login_key, given))
         if self.oauth:
             needs = "a token of the broker's own, which it never uses"
+            # Of the JAAS options, only those that say which CAs to trust are used.
             unused += [
                 f"{option} of listener.name.{name.lower()}.oauthbearer.sasl.jaas.config"
                 for name, listener in self.config.listeners.items()
@@ -164,6 +164,8 @@ class Security:
         for address in self._broker.listeners:
             listener = config.listeners[address.name]
             key = f"listener.name.{address.name.lower()}.ssl.client.auth"
+            # The listener differs from the broker-wide ssl.client.auth without overriding it, so
+            # the broker-wide setting does not apply to it.
             if listener.client_auth != config.client_auth and key not in self._broker.properties:
                 logger.warning(
                     "key_without_effect",
@@ -171,18 +173,17 @@ class Security:
                     listener=address.name,
                     set_instead=key,
                 )
-        # For each group of key prefixes, this has what those keys need, or None if it is present.
-        missing_prerequisites = {
-            ("super.users", "allow.everyone."): None
-            if config.authorizes
-            else "authorizer.class.name",
-            ("sasl.", "aquifer.sasl."): None if self.users else "a SASL listener",
-            ("ssl.", "aquifer.ssl."): None if self.tls else "a TLS listener",
-        }
-        for prefixes, needs in missing_prerequisites.items():
-            if needs and (
-                keys := [key for key in self._broker.properties if key.startswith(prefixes)]
-            ):
+        # Key prefixes, what those keys need in order to have an effect, and whether it is there.
+        prerequisites = [
+            (("super.users", "allow.everyone."), "authorizer.class.name", bool(config.authorizes)),
+            (("sasl.", "aquifer.sasl."), "a SASL listener", bool(self.users)),
+            (("ssl.", "aquifer.ssl."), "a TLS listener", bool(self.tls)),
+        ]
+        for prefixes, needs, is_present in prerequisites:
+            if is_present:
+                continue
+            keys = [key for key in self._broker.properties if key.startswith(prefixes)]
+            if keys:
                 logger.warning("key_without_effect", key=", ".join(keys), needs=needs)
         if config.authorizes and (principal := self._own_principal()) not in config.super_users:
             remedy = "add it to super.users; otherwise replication depends on a ClusterAction ACL"

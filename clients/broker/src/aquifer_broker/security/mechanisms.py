@@ -58,13 +58,14 @@ class SaslExchange:
 
     def _scram_step(self, text: str) -> str:
         """Answers the client's first or final SCRAM message, and notes whether the login succeeded."""
-        # Sizes are limited first, because the library checks names one character at a time, and
-        # 16 KiB would take half a second.
+        # Limit the sizes of the message and of the user name ("n=...") first. The library checks a
+        # name one character at a time, and would take half a second for 16 KiB. It sees the name
+        # unescaped and normalized, so that form is measured.
         SCRAM_MESSAGE.check(len(text.encode()))
         names = (part[2:] for part in text.split(",") if part.startswith("n="))
         unescaped = "".join(names).replace("=2C", ",").replace("=3D", "=")
         SCRAM_LOGIN_NAME.check(len(unicodedata.normalize("NFKC", unescaped)))
-        if self._scram is None:
+        if self._scram is None:  # This is the first message.
             self._scram = ScramMechanism(self.mechanism).make_server(self._verifier)
             self._scram.set_client_first(text)
             return str(self._scram.get_server_first())
@@ -104,10 +105,12 @@ async def log_in(
     if (await request(ApiKey.SASL_HANDSHAKE, 1, {"mechanism": mechanism})).error_code:
         raise failure
     if mechanism == "PLAIN":
-        return millis((await send(f"\0{name}\0{password}")).session_lifetime)
+        accepted = await send(f"\0{name}\0{password}")
+        return millis(accepted.session_lifetime)
     try:
         client = ScramClient([mechanism], name, password)
-        client.set_server_first((await send(client.get_client_first())).auth_bytes.decode())
+        first = await send(client.get_client_first())
+        client.set_server_first(first.auth_bytes.decode())
         last = await send(client.get_client_final())
         client.set_server_final(last.auth_bytes.decode())
     except ValueError, ScramException:

@@ -63,8 +63,9 @@ def _request(passwords: _Passwords, multiply: Callable[[str], str]) -> bytes:
 def _response(request: bytes, passwords: _Passwords) -> bytes:
     """Answers a comparison with an entry for each of this broker's users.
 
-    The entry is this broker's point and the requester's, both multiplied by a new secret, or None
-    if the requester lacks the user.
+    The entry is a pair of points: the one for this broker's password, and the one that the
+    requester sent. Both are multiplied by a new secret. The entry is None if the request lacks the
+    user.
     """
     asked, multiply = json.loads(request), _new_multiplier()
     pairs = {
@@ -75,12 +76,18 @@ def _response(request: bytes, passwords: _Passwords) -> bytes:
 
 
 def _unequal(response: bytes, multiply: Callable[[str], str]) -> set[tuple[str, str]]:
-    """Returns the listener and name of each user in a response whose password is missing or differs."""
-    return {
-        user.partition(" ")[::2]
-        for user, pair in json.loads(response).items()
-        if pair is None or multiply(pair[0]) != pair[1]
-    }
+    """Returns the listener and name of each user whose password is missing here or differs.
+
+    `multiply` must be the function with which the request was made.
+    """
+    unequal: set[tuple[str, str]] = set()
+    for user, pair in json.loads(response).items():
+        # The pair is the other broker's point, which lacks this broker's secret, and this broker's
+        # point, which has both secrets. It is None if this broker does not have the user.
+        if pair is None or multiply(pair[0]) != pair[1]:
+            listener, _, name = user.partition(" ")
+            unequal.add((listener, name))
+    return unequal
 
 
 def _new_multiplier() -> Callable[[str], str]:
@@ -95,8 +102,8 @@ def _new_multiplier() -> Callable[[str], str]:
 def _point(user: str, password: str) -> str:
     """Maps a user and password to a point of Curve25519 by Elligator 2, and returns it in hex.
 
-    A plain hash would land on the curve's twist half of the time, and an observer could tell when
-    it does.
+    A plain hash is not enough. Half of all hashes are points of a related curve, the *twist*. An
+    observer could tell which curve a point is on, and so learn one bit about the password.
     """
     digest = hashlib.sha512(json.dumps(["aquifer users", user, password]).encode()).digest()
     element = int.from_bytes(digest) % _PRIME
@@ -104,8 +111,5 @@ def _point(user: str, password: str) -> str:
     y_squared = candidate_x * (candidate_x * (candidate_x + _CURVE_A) + 1) % _PRIME
     # Euler's criterion tells whether `y_squared` has a root. If not, the other candidate fits.
     is_on_curve = pow(y_squared, (_PRIME - 1) // 2, _PRIME) <= 1
-    return (
-        (candidate_x if is_on_curve else (-candidate_x - _CURVE_A) % _PRIME)
-        .to_bytes(32, "little")
-        .hex()
-    )
+    point_x = candidate_x if is_on_curve else (-candidate_x - _CURVE_A) % _PRIME
+    return point_x.to_bytes(32, "little").hex()

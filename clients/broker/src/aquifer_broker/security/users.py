@@ -85,12 +85,17 @@ class StaticUsers:
     """
 
     def __init__(self, listener: ListenerSecurity, login_mechanism: str | None) -> None:
-        """`login_mechanism` is set for the inter-broker listener. Raises `InvalidConfigurationError`."""
+        """Loads the users. `login_mechanism` is set only for the inter-broker listener.
+
+        Raises:
+            InvalidConfigurationError: The users file or the inter-broker login is invalid.
+        """
         self.login = ("", "")
         self.client_passwords: Mapping[str, str] = {}
         self._listener = listener
         self._login_mechanism = login_mechanism
-        self._secret = secrets.token_bytes()
+        self._secret = secrets.token_bytes()  # The key for salts, decoys and password comparisons.
+        # Both are keyed by (user name, mechanism).
         self._passwords: dict[tuple[str, str], str] = {}
         self._verifiers: dict[tuple[str, str], ScramCredential] = {}
         self._last_error = ""
@@ -136,6 +141,7 @@ class StaticUsers:
         passwords = {
             (name, mechanism): password for name, password in users.items() for mechanism in jaas
         }
+        # As in Kafka, the JAAS option `user_NAME=PASSWORD` defines a user for PLAIN.
         for option, password in jaas.get("PLAIN", {}).items():
             if option.startswith("user_"):
                 passwords.setdefault((option.removeprefix("user_"), "PLAIN"), password)
@@ -146,7 +152,8 @@ class StaticUsers:
             password = jaas[mechanism].get("password") or users.get(name, "")
             if not password:
                 raise invalid_setting(_LOGIN_KEY, f"add user {name!r} to {_FILE_KEY}")
-            # The SCRAM library normalizes other characters, which Kafka's verifiers do not.
+            # The SCRAM library normalizes characters outside printable ASCII, but Kafka's verifiers
+            # are derived without that step, so the two would not match.
             if mechanism != "PLAIN" and not re.fullmatch("[ -~]+", name + password):
                 raise InvalidConfigurationError(
                     "the inter-broker SCRAM login must be printable ASCII"
@@ -160,9 +167,9 @@ class StaticUsers:
         if passwords == self._passwords:
             return False
         self._verifiers = {
-            key: self._derive(*key, password)
-            for key, password in passwords.items()
-            if key[1] in SCRAM_HASHES
+            (name, mechanism): self._derive(name, mechanism, password)
+            for (name, mechanism), password in passwords.items()
+            if mechanism in SCRAM_HASHES
         }
         self._passwords, self.login = passwords, login
         return True

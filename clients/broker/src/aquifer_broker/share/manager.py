@@ -84,10 +84,11 @@ class ShareManager:
         self._configs = configs
         self._clock = clock
         self._max_sessions = max_sessions
-        self._sessions: dict[tuple[str, str], ShareSession] = {}
+        self._sessions: dict[tuple[str, str], ShareSession] = {}  # By group id and member id.
+        # By group id and partition.
         self._partitions: dict[tuple[str, PartitionKey], SharePartition] = {}
         self._loads = asyncio.Semaphore(_CONCURRENT_LOADS)
-        # A request reports the failure of a load, unless its session ends first.
+        # A failed load is not logged here, because the session's next request returns the error.
         self._load_tasks = TaskOwner(on_failure=lambda _: None)
 
     def now_ms(self) -> int:
@@ -133,7 +134,8 @@ class ShareManager:
         elif session is None:
             raise GroupError(ErrorCode.share_session_not_found, "open a session with epoch 0")
         elif epoch in (session.epoch, CLOSE_EPOCH):
-            session.epoch, session.client = session.epoch % INT_MAX + 1, client
+            session.epoch = session.epoch % INT_MAX + 1  # It wraps to 1.
+            session.client = client
         else:
             raise GroupError(ErrorCode.invalid_share_session_epoch, f"expected {session.epoch}")
         return session
@@ -143,12 +145,14 @@ class ShareManager:
     ) -> None:
         """Raises if adding `fetched` would exceed the partition limit of a session, or of all sessions.
 
-        A session's size is the larger of its numbers of fetched and attached partitions. Reopening
-        it clears only the fetched ones. A session that does not grow is never refused.
+        A session has two sets of partitions, `fetching` and `attached`, and its size is that of the
+        larger set. `fetched` would join both. Reopening a session (`is_opening`) first clears
+        `fetching`. A session that does not grow is never refused.
         """
         old_size, new_size = 0, len(fetched)
         if session is not None:
-            old_size, still_fetching = session.size, {} if is_opening else session.fetching
+            old_size = session.size
+            still_fetching = {} if is_opening else session.fetching
             new_size = max(
                 len(known) + sum(key not in known for key in fetched)
                 for known in (still_fetching, session.attached)
@@ -173,10 +177,11 @@ class ShareManager:
         initial_offset: InitialOffset,
         timeout_s: float,
     ) -> dict[PartitionKey, asyncio.Task[None]]:
-        """Starts to load those of the partitions that are not ready for fetches, and waits for them.
+        """Attaches a session to partitions, and waits up to `timeout_s` for them to load.
 
-        Returns the loads that have finished within `timeout_s`, including failed ones. Slower loads
-        continue, and a later call returns them.
+        A partition that is already attached and ready needs no load. Returns the tasks of the loads
+        that have finished, including failed ones. Slower loads continue, and a later call returns
+        them.
         """
         loading = session.loading
         for key in keys:
@@ -222,19 +227,18 @@ class ShareManager:
     async def sweep(self) -> None:
         """Ends disconnected sessions, expires record locks, and evicts stale or unused partitions.
 
-        It also applies changed group settings. An unused partition stays while it has unsaved
-        changes. A supervised loop runs this.
+        It also applies changed group settings. A supervised loop runs this.
         """
         for session in [session for session in self._sessions.values() if session.client.gone]:
             self._end(session)
-        settings = {
-            group_id: self.settings(group_id) for group_id in {key[0] for key in self._partitions}
-        }
+        group_ids = {group_id for group_id, _ in self._partitions}
+        settings = {group_id: self.settings(group_id) for group_id in group_ids}
         for (group_id, _), share in self._partitions.items():
             share.window.settings = settings[group_id]
             share.window.expire(self.now_ms())
         await _save(self._partitions.values())
         used = {share for session in self._sessions.values() for share in session.attached.values()}
+        # Keep the partitions that are in use or have unsaved changes, unless they are stale.
         self._partitions = {
             key: share
             for key, share in self._partitions.items()

@@ -126,12 +126,14 @@ class WalBatches:
     def predates(self, wal_epoch: int, time_ms: int) -> bool:
         """Whether the first batch is from `wal_epoch` or earlier.
 
-        A control batch has no WAL epoch, so it is compared with `time_ms`.
+        A control batch has no WAL epoch, so its timestamp is compared with `time_ms` instead.
         """
         if not self.files:
             return False
-        first = self.files[0]
-        return self.max_timestamps[0] <= time_ms if first is None else first.epoch <= wal_epoch
+        first_file = self.files[0]
+        if first_file is None:
+            return self.max_timestamps[0] <= time_ms
+        return first_file.epoch <= wal_epoch
 
     def number_of(self, offset: int) -> int:
         """The number of the batch that holds an offset: 0 below the segment, and the batch count beyond it."""
@@ -168,13 +170,16 @@ class WalBatches:
 
     def search(self, wanted: Coordinates) -> int | None:
         """Returns the number of the batch with these coordinates, or None. Searches newest first."""
-        place, end = _POSITION_AND_CRC.pack(wanted.position, wanted.crc), len(self._places)
-        while (start := self._places.rfind(place, 0, end)) >= 0:
+        # Each entry of `_places` begins with a position and a CRC, so a byte search finds it.
+        pattern = _POSITION_AND_CRC.pack(wanted.position, wanted.crc)
+        end = len(self._places)
+        while (start := self._places.rfind(pattern, 0, end)) >= 0:
             number, misalignment = divmod(start, PLACE.size)
             # The bytes may also match by chance in the middle of an entry.
             if not misalignment and self.files[number] == wanted.file:
                 return number
-            end = start + len(place) - 1
+            # Continue with earlier matches, including those that overlap this one.
+            end = start + len(pattern) - 1
         return None
 
     def materialise(self, batches: range, find: ReadCached) -> bytes:
@@ -193,13 +198,15 @@ class WalBatches:
             if (file := files[number]) is None:
                 pieces.append(self._control[position : position + size_bytes])
                 continue
-            wal_bytes, length = find(file, position, size_bytes), size_bytes - LOG_OVERHEAD_BYTES
+            wal_bytes = find(file, position, size_bytes)
+            length = size_bytes - LOG_OVERHEAD_BYTES
             if wal_bytes is None or LENGTH_AND_CRC.unpack_from(wal_bytes) != (length, crc):
                 break
             if has_append_time:
                 wal_bytes = bytearray(wal_bytes)
                 patch_max_timestamp_and_type(wal_bytes, 0, self.max_timestamps[number])
             base_offset = self.offsets[number + 1] - 1 - last_offset_delta
+            # Replace the start of the header with the committed base offset and leader epoch.
             pieces += _HEAD.pack(base_offset, length, epoch), wal_bytes[_HEAD.size :]
         return b"".join(pieces)
 

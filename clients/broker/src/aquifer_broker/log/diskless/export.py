@@ -37,12 +37,14 @@ class _MaterialisedSource:
         self._batches = batches
 
     async def chunks(self) -> AsyncIterator[bytes | memoryview]:
+        """Yields the bytes of the batches in order, in pieces of at most 1 MiB."""
         segment, remaining = self._segment, self._batches
         while remaining:
             requested = segment.limited(remaining[:_READ_BATCHES], _READ_BYTES)
             data = await self._log.records(segment, requested)
             # The read may return fewer batches than requested, so its size says how many are done.
-            remaining = remaining[len(segment.limited(remaining, len(data))) :]
+            received = segment.limited(remaining, len(data))
+            remaining = remaining[len(received) :]
             for start in range(0, len(data), _PIECE_BYTES):
                 yield memoryview(data)[start : start + _PIECE_BYTES]
             await asyncio.sleep(0)
@@ -103,7 +105,8 @@ async def _indexes(segment: WalBatches, batches: range, interval_bytes: int) -> 
     indexes = IndexBuilder(segment.offsets[batches.start], interval_bytes)
     start = segment.logical_positions[batches.start]
     for number in batches:
-        if not (number + 1) % _INDEXED_BATCHES:
+        if (number + 1) % _INDEXED_BATCHES == 0:
+            # A large segment must not block the event loop.
             await asyncio.sleep(0)
         indexes.add(
             segment.logical_positions[number] - start,

@@ -67,6 +67,7 @@ class DisklessLog(WalRecords):
         bound = state.upper_bound(isolation)
         if not state.local_log_start_offset <= offset < bound:
             return None
+        # Most reads are in the active segment, so that is tried first.
         active_summary = state.segments.diskless.get(state.segments.active)
         if (
             active_summary is not None
@@ -78,7 +79,9 @@ class DisklessLog(WalRecords):
         for candidate in state.segments_in_step(offset):
             if candidate.base_offset >= bound:
                 break
-            if (summary := state.segments.diskless.get(candidate)) is None:
+            summary = state.segments.diskless.get(candidate)
+            if summary is None:
+                # An inline segment. It is skipped only if it has no records left to read.
                 with self._guard:
                     location = candidate.find_records(offset, bound)
                 if location is not None and not location.is_empty:

@@ -125,12 +125,14 @@ class WalRecords(ABC):
         for segment in self.segments:
             if self._end_of(segment) > self.released_offset:
                 segment.check()
+                # `files` has an item for each batch. The filter drops the None of control batches.
                 files.update(filter(None, segment.files[segment.number_of(self.released_offset) :]))
         return frozenset(files)
 
     def offsets_in(self, files: Container[WalFileId | None]) -> list[range]:
         """Returns the ranges of committed offsets in `files` that are neither tiered nor deleted."""
         first_needed_offset = max(self.released_offset, self._state.log_start_offset)
+        # Each batch in one of the files gives one range, clipped to the needed, committed offsets.
         return merged(
             range(
                 max(first_needed_offset, segment.offsets[number]),
@@ -170,10 +172,10 @@ class WalRecords(ABC):
         return records if len(records) == size_bytes > 0 else None
 
     def prepare(self, offset: int, isolation: FetchIsolation, reach_bytes: int) -> Missing | None:
-        """Starts the download that a read at `offset` needs, and returns it; None if there is none.
+        """Starts downloading the WAL data that a read at `offset` needs, and returns the download.
 
-        The download is for the batches within `reach_bytes` of the offset, and at least for the
-        first.
+        It looks at the batches within `reach_bytes` of the offset, and always at the first batch.
+        Returns None if those batches are cached, or are not in WAL files.
         """
         segment, batches = self.locate(offset, isolation) or (None, range(0))
         if segment is None or not batches or self.source is None:

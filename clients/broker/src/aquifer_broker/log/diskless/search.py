@@ -37,7 +37,8 @@ async def find_newest(
 
     Args:
         search: Finds the log's first record at or after a timestamp.
-        min_ms: The largest timestamp in the parts of the log outside `segments`.
+        min_ms: A lower bound for the result's timestamp. Pass the largest timestamp of the log's
+            other segments, which are not in `segments`.
     """
     while True:
         newest_ms = min_ms

@@ -42,15 +42,17 @@ class DisklessSegment(WalBatches):
         The scan stops at the first batch with inline records, or at corruption. `is_complete` is
         then False.
         """
-        summary, position = cls(segment, started_ms), -1
+        summary = cls(segment, started_ms)
+        window_start = -1
         try:
-            # Read window by window, until the file ends or a window has no whole batch.
-            while position < summary._file_bytes < segment.size_bytes:
-                position = summary._file_bytes
-                for batch in iter_batches(segment.log_file.read_now(position, _WINDOW_BYTES)):
+            # `_file_bytes` is how much of the file the summary covers. Read window by window, until
+            # the file ends or a window adds nothing because it has no whole batch.
+            while window_start < summary._file_bytes < segment.size_bytes:
+                window_start = summary._file_bytes
+                for batch in iter_batches(segment.log_file.read_now(window_start, _WINDOW_BYTES)):
                     if is_placeholder(batch):
-                        # An epoch of 0 or more marks the segment as diskless, even if this
-                        # placeholder turns out to be corrupt.
+                        # The caller takes `newest_epoch >= 0` to mean that the segment has
+                        # placeholders. Set it before the CRC check, so that a corrupt one counts.
                         summary.newest_epoch = max(summary.newest_epoch, 0)
                     elif not batch.is_control:
                         return summary
@@ -114,8 +116,8 @@ class DisklessSegment(WalBatches):
     def find(self, wanted: Coordinates) -> int | None:
         """Returns the number of the batch with these coordinates, or None.
 
-        A batch that comes after all known batches of its writer is new, so the usual case needs no
-        search.
+        The usual case is a new batch, which needs no search: its coordinates are higher than all
+        that this segment has from the broker that wrote its WAL file.
         """
         latest = self._latest_by_writer.get(wanted.file.broker_id)
         return None if latest is None or wanted > latest else self.search(wanted)

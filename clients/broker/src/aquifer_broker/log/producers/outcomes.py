@@ -21,16 +21,18 @@ def with_outcomes(
     data: bytes,
     aborted_between: Callable[[int, int], Iterable[AbortedTransaction]],
 ) -> bytes:
-    """Returns the producer snapshot `data` with the outcomes of transactions decided since.
+    """Returns the producer snapshot `data`, extended with how its open transactions have ended.
 
-    `data` is the state before `offset`. Each transaction that is open in it and has since been
-    decided is marked as committed or aborted. After corruption, `data` is returned unchanged.
+    `data` is the producer state before `offset`. Each transaction that was open there, and has
+    ended later in the log, is marked as committed or aborted. If the snapshot or a transaction
+    index is corrupt, `data` is returned unchanged.
     """
     try:
         open_first_offsets = [first_offset for _, _, first_offset, _ in open_transactions(data)]
         decided = set(filter(state.producers.is_decided, open_first_offsets))
         if not decided:
             return data
+        # The empty range selects the aborted transactions that were open at `offset`.
         aborted = {transaction.first_offset for transaction in aborted_between(offset, offset)}
     except CorruptIndexError as error:
         logger.warning(

@@ -78,8 +78,8 @@ def rebuild_producer_state(
     """Returns the producer state below `end_offset`. Blocks.
 
     It loads the newest usable snapshot, and replays the batches after it. `map_end_offset` is the
-    offset up to which the state is complete. Missing snapshots at segment boundaries are written on
-    the way, because copying a segment to remote storage needs the next segment's snapshot.
+    offset up to which the state is complete. If a replayed segment has no snapshot at its base
+    offset, one is written, because tiering the previous segment needs that snapshot.
     """
     producers = _newest_state(directory, end_offset)
     for segment, following in pairwise((*segments, None)):
@@ -87,7 +87,7 @@ def rebuild_producer_state(
         if segment.base_offset > end_offset:
             break
         if following is not None and following.base_offset <= producers.map_end_offset:
-            continue
+            continue  # The state covers this whole segment already.
         producers.map_end_offset = max(producers.map_end_offset, segment.base_offset)
         if segment.base_offset == producers.map_end_offset:
             write_missing_snapshot(directory, producers)
@@ -99,6 +99,7 @@ def rebuild_producer_state(
             path = str(segment.log_file.path)
             logger.warning("producers_lost_to_damage", path=path, error=str(error))
         if following is not None:
+            # Only the last segment keeps its file open. The others reopen theirs on demand.
             segment.log_file.close()
     producers.map_end_offset = end_offset
     return producers

@@ -34,10 +34,11 @@ def scan_leader_epochs(segments: Iterable[LogSegment]) -> LeaderEpochCache:
 
 
 def add_older_entries(epochs: LeaderEpochCache, older: Iterable[LeaderEpochEntry]) -> bool:
-    """Inserts the entries of `older` that precede the first of `epochs`. Returns whether any did.
+    """Extends `epochs` backwards with entries from `older`, and returns whether `epochs` changed.
 
-    They must be of the same lineage. An earlier start of the first known epoch counts too, because
-    local segments may begin in the middle of an epoch.
+    Only entries that start before the first entry of `epochs` are taken. Such an entry may have
+    the same epoch as that first entry, because local segments may begin in the middle of an epoch.
+    Both arguments must be of the same lineage.
     """
     original_entries = epochs.entries
     first = epochs.earliest

@@ -71,6 +71,7 @@ def load_log(
     Raises:
         OSError: The disk failed.
     """
+    # First deal with replacements of segments, such as by compaction, that a crash interrupted.
     recover_swaps(directory)
     recover_kafka_swaps(directory)
     _remove_leftovers(directory)
@@ -102,6 +103,7 @@ def _load(
     It settles the log's start and end, then its leader epochs, and then its producer state. A log
     without segments gets an empty one at its start offset.
     """
+    # Recover the segments, and find the log's start and end.
     saved_epochs = _load_epochs(directory)
     epochs = LeaderEpochCache(saved_epochs or ())
     was_recovered = _recover(directory, config, segments, epochs, checkpoints)
@@ -120,7 +122,7 @@ def _load(
     else:
         end_offset = log_start
         segments.append(LogSegment(directory, log_start, config, now_ms=now_ms, create=True))
-        remove_snapshots_above(directory, -1)
+        remove_snapshots_above(directory, -1)  # All of them.
         # After a power cut, a directory without a segment would look as if somebody had emptied it.
         fsync_directory(directory)
         epochs.clear()
@@ -129,14 +131,17 @@ def _load(
     if not config.tiered:
         log_start = max(log_start, first_base)
     epochs.truncate_from_end(end_offset)
-    # Deleted records that wait to be tiered for the trash begin at the earliest saved epoch.
+    # With `tiers_deleted_records`, records below the log start stay here until they are tiered, so
+    # that they can be restored from the trash. The earliest epoch shows where those records begin.
     kept_start = log_start
     if config.tiers_deleted_records and epochs.earliest is not None:
         kept_start = min(log_start, max(first_base, epochs.earliest.start_offset))
     epochs.truncate_from_start(kept_start)
+    # Rebuild the producer state.
     remove_snapshots_above(directory, end_offset)
     remove_stray_snapshots(directory, {segment.base_offset for segment in segments})
     producers = rebuild_producer_state(directory, segments, end_offset)
+    # `summarize` builds the in-memory index of a segment that has placeholders.
     loaded = LogSegments(segments)
     for segment in segments[:-1]:
         loaded.summarize(segment)
@@ -184,10 +189,11 @@ def _base_offsets(directory: Path) -> list[int]:
 
 
 def _may_lack_records(directory: Path, config: LogConfig, *, lost: bool) -> bool:
-    """Whether remote storage may have records that the local log has lost.
+    """Returns whether remote storage may have records that the local log has lost.
 
-    A marker file records that segments were dropped, or that all were missing (`lost`). The marker
-    is written before a segment is created, so a recreated log is still recognized after a crash.
+    A marker file in the directory says so. This call first writes the marker if the log is tiered
+    and has no segments (`lost`). Call it before creating a new segment: otherwise a crash could
+    leave an empty log that looks complete.
     """
     if lost and config.tiered:
         require_check(directory)
@@ -216,13 +222,15 @@ def _with_local_epochs(
 ) -> LeaderEpochCache:
     """Returns `epochs`, completed with any older epochs from the headers of the local batches.
 
-    The checkpoint may be lost (`known` is False), or truncated at a log start that a crash left
-    unrecorded. `start` is the checkpointed log start. Tiering restores the epochs that are only in
-    remote storage.
+    Epochs can be missing for two reasons. The epoch checkpoint file may be lost, in which case
+    `known` is False. Or the file was truncated at a new log start, and the broker crashed before it
+    checkpointed that log start. `start` is the log start that was checkpointed.
+
+    Epochs that are only in remote storage are restored later, by tiering.
     """
     earliest = epochs.earliest if known else None
     if earliest is not None and earliest.start_offset <= max(start, segments[0].base_offset):
-        return epochs
+        return epochs  # They cover all local records.
     segments_to_scan = segments
     if earliest is not None:
         segments_to_scan = [
@@ -246,9 +254,9 @@ def _recover(
 ) -> bool:
     """Recovers the segments that may be torn or have invalid indexes. Returns whether there were any.
 
-    A segment may be *torn* if a crash has interrupted its unflushed writes. After corruption in
-    unflushed data, later segments are dropped, because they may predate the lost writes. After
-    corruption in flushed data they are kept.
+    A segment may be *torn* if it had unflushed writes at a crash. Recovery truncates a segment at
+    its first invalid batch. If that segment may be torn, all later segments are dropped too, as
+    they would follow lost writes. If it had been flushed, the later segments are kept.
     """
     recovered = False
     for index, segment in enumerate(list(segments)):
@@ -256,6 +264,7 @@ def _recover(
         if not may_be_torn and _is_sound(segment, is_last=index + 1 == len(segments)):
             continue
         recovered = True
+        # Recovery replays the segment's batches, so it needs the producer state at its start.
         producers = rebuild_producer_state(directory, segments[:index], segment.base_offset)
         write_missing_snapshot(directory, producers)
         remove_snapshots_above(directory, segment.base_offset)

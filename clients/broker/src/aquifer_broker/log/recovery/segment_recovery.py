@@ -36,7 +36,8 @@ def recover_segment(
         OSError: The file could not be read or truncated.
     """
     segment.reset_indexes()
-    # The checksum does not cover offsets, so they are checked against the segment's range.
+    # The checksum does not cover a batch's base offset, so each batch must also end by `bound`:
+    # the next segment's start, or else the end of the offsets that this segment's indexes can hold.
     bound = segment.base_offset + MAX_RELATIVE + 1 if following_offset is None else following_offset
     file, position, next_offset = segment.log_file, 0, segment.base_offset
     while True:

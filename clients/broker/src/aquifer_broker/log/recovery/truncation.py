@@ -42,7 +42,8 @@ async def truncate_log(state: LogState, offset: int) -> bool:
         OSError: The disk failed.
     """
     has_records = offset < state.log_end_offset
-    # A concurrent flush must neither raise the recovery point again nor save the epochs before the records are gone.
+    # The lock keeps flushes out. A concurrent flush could raise the recovery point again, or save
+    # the truncated epochs while the records are still on the disk.
     async with state.flushing:
         if has_records:
             _drop_tail(state, offset, await _rebuild_producers(state, offset))
@@ -93,6 +94,7 @@ async def _rebuild_producers(state: LogState, offset: int) -> ProducerState:
     """Returns the producer state below `offset`, from the last snapshot and the batches after it."""
     usable = (taken_at for taken_at in snapshot_offsets(state.directory) if taken_at <= offset)
     segments = state.segments.from_offset(max(usable, default=0))
+    # Keep the files open while the thread reads them, even if a segment is deleted meanwhile.
     with ExitStack() as pins:
         for segment in segments:
             pins.enter_context(segment.log_file.pinned())
@@ -109,8 +111,8 @@ async def restart_log(
 ) -> None:
     """Empties the log and restarts it at an offset, with the given leader epochs and producer state.
 
-    The new log's state is flushed before its first segment is created, so a crash leaves the old
-    segments, no segments, or a complete log.
+    The new producer snapshot and leader epochs are flushed before the new segment is created. A
+    crash therefore leaves the old segments, or no segments, or a new log with all its state.
 
     Raises:
         CorruptIndexError: The snapshot is corrupt; nothing was changed.

@@ -29,6 +29,7 @@ def start_after_retention(state: LogState, now_ms: int) -> int:
     start = state.log_start_offset
     if state.config.copied_to_remote:
         return start
+    # Simulate the rules in turn. Each sees only the segments and bytes that the earlier ones left.
     expired_count, size_bytes = 0, state.segments.logical_bytes
     for reason in RetentionReason:
         remaining = islice(_summaries(state), expired_count, None)
@@ -47,8 +48,8 @@ def delete_expired_segments(
 ) -> int:
     """Deletes the segments that breach one retention rule, and returns their number. Idempotent.
 
-    `declared_start` is the new log start that the audit has been told of. The log start does not
-    pass it; what has expired since is left to the next pass.
+    `declared_start` is the new log start that the audit has been told to expect. A segment whose
+    deletion would raise the log start further is left for the next retention pass.
 
     Raises:
         OSError: The disk failed.
@@ -79,8 +80,10 @@ def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
         delete=config.delete and not config.copied_to_remote,
     )
     segments = list(_summaries(state))
+    # Count the oldest segments that would go: first by size, and then by time among the rest.
     count = decide_local_retention(segments, policy, RetentionReason.SIZE, now_ms).segments
     count += decide_local_retention(segments[count:], policy, RetentionReason.TIME, now_ms).segments
+    # The offset after the last of those segments. The active segment has no `next_base_offset`.
     end_offset = (segments[count - 1].next_base_offset or state.log_end_offset) if count else 0
     size_bytes = sum(segment.size_bytes for segment in segments[:count])
     return RetentionPreview(
@@ -101,8 +104,8 @@ def _summaries(state: LogState) -> Iterator[SegmentSummary]:
         assert segment is not None
         timestamp_ms = segment.largest_timestamp_ms
         if state.config.copied_to_remote:
-            # A future timestamp must not pin this segment, and all later ones, on disk. Only the
-            # local copy is at stake: total retention still follows the records' timestamps.
+            # A timestamp in the future would keep this segment and all later ones on the disk, so
+            # the file's time caps it. Retention in remote storage still uses the records' times.
             timestamp_ms = min(timestamp_ms, segment.last_modified_ms)
         yield SegmentSummary(
             segment.base_offset,
@@ -113,18 +116,17 @@ def _summaries(state: LogState) -> Iterator[SegmentSummary]:
 
 
 def _may_delete(state: LogState, declared_start: int, segment: LogSegment) -> bool:
-    """Whether an expired segment may be deleted now. It must stay in three cases.
+    """Whether an expired segment may be deleted now.
 
-    - Its deletion would raise the log start beyond `declared_start`.
-    - The topic is being converted, and the segment is needed as part of a log that was once
-      compacted. Another replica's copy of that part may have values whose tombstones are gone here.
-    - It has placeholders that are still needed. They keep their WAL files until their records are
-      released (tiered or deleted), and detect resent commits until the floor has reached their WAL
-      epochs.
+    `declared_start` is the new log start that the audit has been told to expect.
     """
+    # Without a remote copy, deleting raises the log start, which must not pass `declared_start`.
     if not state.config.copied_to_remote and state.end_of(segment) > declared_start:
         return False
     end = state.end_of(segment)
+    # A conversion needs the compacted part of this replica's own log. The remote copy may have come
+    # from another replica, and may have values whose tombstones compaction has removed here.
+    # The compacted part ends at `first_dirty_offset`. If that is 0, the whole segment counts.
     is_needed_for_conversion = (
         state.config.is_converting
         and state.config.copied_to_remote
@@ -133,6 +135,9 @@ def _may_delete(state: LogState, declared_start: int, segment: LogSegment) -> bo
     )
     if is_needed_for_conversion:
         return False
+    # Only a segment of placeholders has a summary. Its placeholders keep their WAL files from being
+    # deleted, until the records are released. They also detect a resent commit, until the floor
+    # has reached their WAL epochs.
     summary = state.segments.diskless.get(segment)
     return summary is None or (
         state.end_of(segment) <= state.wal_released_offset

@@ -109,7 +109,8 @@ def decide_local_retention(
             break
         is_active = segment.next_base_offset is None
         if is_active and policy.copied_to_remote and segment.size_bytes:
-            roll = True
+            roll = True  # Only a rolled segment can be copied, and then deleted.
+        # An empty active segment stays, and so does a segment that tiering has yet to copy.
         if (is_active and not segment.size_bytes) or not _eligible(segment, upper_bound, policy):
             break
         count += 1
@@ -124,7 +125,7 @@ def _eligible(segment: SegmentSummary, upper_bound: int, policy: LocalRetentionP
     if not policy.copied_to_remote:
         return True
     if 0 < upper_bound <= policy.highest_offset_in_remote_storage + 1:
-        return True
+        return True  # Remote storage has all its records.
     following = segment.next_base_offset
     return following is not None and policy.log_start_offset >= following
 

@@ -42,6 +42,7 @@ def find_batch(file: LogFile, position: int, offset: int) -> BatchLocation | Non
     Raises:
         CorruptRecordError: No valid batch starts at a batch boundary.
     """
+    # `window` caches the file's bytes from `window_position` on, so one read serves many headers.
     window, window_position = b"", position
     while position + BATCH_HEADER_BYTES <= file.size_bytes:
         if position - window_position + BATCH_HEADER_BYTES > len(window):
@@ -73,14 +74,13 @@ def last_empty_batch(file: LogFile, first: BatchLocation, bound: int) -> BatchLo
     Raises:
         CorruptRecordError: That batch is invalid.
     """
+    # The position after the last empty batch found so far. That batch begins one header earlier.
     run_end = first.end_position
     while len(window := file.read_now(run_end, _EMPTY_WINDOW_BYTES)) >= BATCH_HEADER_BYTES:
         whole_headers = window[: len(window) - len(window) % BATCH_HEADER_BYTES]
         for base_offset, length, last_delta in _EMPTY_BATCH.iter_unpack(whole_headers):
-            if (
-                length != BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES
-                or base_offset + last_delta >= bound
-            ):
+            has_records = length != BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES
+            if has_records or base_offset + last_delta >= bound:
                 return next_batch(file, run_end - BATCH_HEADER_BYTES) or first
             run_end += BATCH_HEADER_BYTES
     return next_batch(file, run_end - BATCH_HEADER_BYTES) or first

@@ -50,9 +50,10 @@ class LogSegments:
         return segment.size_bytes + (0 if summary is None else summary.extra_bytes)
 
     def summarize(self, segment: LogSegment) -> None:
-        """Rebuilds a segment's entry in `diskless` after it was loaded or truncated. Blocks.
+        """Scans a segment for placeholders, and stores their in-memory index in `diskless`. Blocks.
 
-        A segment without placeholders gets no entry.
+        Call it after the segment was loaded or truncated. A segment without placeholders gets no
+        entry.
         """
         self.diskless.pop(segment, None)
         summary = DisklessSegment.scan(segment, segment.created_ms)

@@ -65,6 +65,7 @@ def describe_rolled_segments(
     A segment of placeholders is described by its real batches, and only from `from_offset` on.
     """
     if state.segments.diskless:
+        # Start no lower than the first offset whose records this broker can still supply.
         from_offset = max(from_offset, state.held_start_offset)
     segments = state.segments.from_offset(from_offset)
     if limit is not None:
@@ -80,6 +81,7 @@ def describe_rolled_segments(
         )
         for segment, following in pairwise(segments)
     ]
+    # Correct the descriptions of the segments of placeholders.
     for index, segment in enumerate(segments[:-1]):
         if (summary := state.segments.diskless.get(segment)) is not None:
             whole, aborted = rolled[index], segment.transaction_index.entries
@@ -123,6 +125,7 @@ async def export_segment(
                 leader_epochs=format_leader_epochs(state.leader_epochs.entries_in_range(-1, end)),
             )
         if summary is not None:
+            # The files describe placeholders, so build the log and indexes of the real batches.
             data = await materialised_data(
                 diskless,
                 summary,

@@ -27,10 +27,12 @@ class IndexFile:
         """Refers to an existing file, or makes an empty one that may grow."""
         self.path = path
         self._entry_bytes = entry_bytes
+        # The mapping of a finished index and a view of it, from the first read until `release`.
         self._map: mmap.mmap | None = None
         self._view: memoryview | None = None
         # All entries while the index is growing; None while it is finished.
         self._grown: bytearray | None = None
+        # How many leading bytes of `_grown` are in the file.
         self._saved_bytes = 0
         if create:
             path.write_bytes(b"")

@@ -34,8 +34,8 @@ class LogFile:
             OSError: The file does not exist or cannot be made.
         """
         self.path = path
-        self._descriptor = -1
-        self.truncations = 0
+        self._descriptor = -1  # -1 while the file is not open.
+        self.truncations = 0  # A count, by which other code can notice that the file was truncated.
         self._pins = 0
         self._doomed = False  # Whether to close the file when the last pin is released.
         if create:

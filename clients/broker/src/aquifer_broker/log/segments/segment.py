@@ -63,7 +63,7 @@ class LogSegment:
     def __init__(
         self, directory: Path, base_offset: int, config: LogConfig, *, now_ms: int, create: bool
     ) -> None:
-        """Refers to the files of a segment, made empty with `create`.
+        """Refers to the existing files of a segment or, with `create`, makes empty ones.
 
         Raises:
             OSError: A file is missing or cannot be made.
@@ -89,6 +89,7 @@ class LogSegment:
         self.first_timestamp_ms: int | None = None
         self.created_ms = now_ms
         self._bytes_since_index_entry = 0
+        # The positions of the last appended batches, which spare a read near the end a search.
         self._recent: RecentBatches | None = None
         self._roll_jitter_ms = random.randint(0, min(config.segment_jitter_ms, config.segment_ms))
         self.update_config(config)
@@ -141,7 +142,8 @@ class LogSegment:
         """
         if not 0 <= last_offset - self.base_offset <= _MAX_RELATIVE_OFFSET:
             return True
-        if not (size := self.log_file.size_bytes):
+        size = self.log_file.size_bytes
+        if not size:
             return False
         return (
             size > min(config.segment_bytes, _MAX_SEGMENT_BYTES) - added_bytes
@@ -239,17 +241,19 @@ class LogSegment:
     def find_records(self, offset: int, bound: int) -> BatchLocation | None:
         """Returns the first batch with records from `offset` up to `bound`.
 
-        If that range has only empty batches, it returns the last of them, and if it has no batch,
-        None.
+        Compaction can leave batches without records. If the range has only such empty batches, the
+        last of them is returned. If the range has no batch at all, the result is None.
         """
         location = self.find(offset)
         if location is None or location.last_offset >= bound:
             return None
         if not location.is_empty:
             return location
-        location = last_empty_batch(self.log_file, location, bound)
-        following = next_batch(self.log_file, location.end_position)
-        return location if following is None or following.last_offset >= bound else following
+        last_empty = last_empty_batch(self.log_file, location, bound)
+        following = next_batch(self.log_file, last_empty.end_position)
+        if following is None or following.last_offset >= bound:
+            return last_empty
+        return following
 
     def read_upper_bound(self, position: int, size: int, segment_end_offset: int) -> int:
         """Returns an offset above all records in a read of `size` bytes at `position`.
@@ -292,7 +296,8 @@ class LogSegment:
 
     def truncate(self, offset: int) -> int:
         """Drops the batch that holds `offset` and all later ones, and returns the bytes dropped."""
-        location, self._recent = self.find(offset), None
+        location = self.find(offset)
+        self._recent = None
         dropped = 0 if location is None else self.size_bytes - location.position
         self.offset_index_file.truncate(self.offset_index.truncated_size_bytes(offset))
         self.time_index_file.truncate(self.time_index.truncated_size_bytes(offset))

@@ -40,8 +40,8 @@ async def find_by_timestamp(
 async def find_max_timestamp(state: LogState, diskless: DisklessLog) -> TimestampAndOffset | None:
     """Returns the first record with the log's largest timestamp, or None if no record has one.
 
-    A log with segments of placeholders takes their timestamps from their summaries, the in-memory
-    indexes of their batches in WAL files.
+    A segment of placeholders has a *summary*, an in-memory index of its batches in WAL files, which
+    gives their timestamps. Any other segment has its records *inline*, in its own file.
     """
     if summaries := state.segments.diskless:
         inline_segments_max_ms = [
@@ -51,6 +51,7 @@ async def find_max_timestamp(state: LogState, diskless: DisklessLog) -> Timestam
         return await find_newest(
             state, summaries.values(), search, max(inline_segments_max_ms, default=-1)
         )
+    # All segments are inline. Each knows which of its batches has its largest timestamp.
     segments = [segment for segment in state.segments if segment.max_timestamp_ms >= 0]
     if not segments:
         return None

@@ -45,13 +45,17 @@ class EntryWriter:
         clock: Clock,
         roll: Callable[[], object] | None,
     ) -> None:
-        """`roll` starts a new segment when the last one is full. Without it, all entries go into the last segment."""
+        """Writes to the last of `segments`, which is the tail's own list.
+
+        `roll` is called when that segment is full, and appends a new one. If `roll` is None, all
+        entries go into the same segment.
+        """
         self.last_entry = b""
         self._state = state
         self._segments = segments
         self._clock = clock
         self._roll = roll
-        self._leader_epoch = -1
+        self._leader_epoch = -1  # That of the last batch added.
 
     def add(self, entries: bytes, on_stored: OnStored | None) -> None:
         """Adds the entries of batches and markers, which begin at the log end.
@@ -63,6 +67,7 @@ class EntryWriter:
         """
         state, start = self._state, 0
         while start < len(entries):
+            # An entry's first byte is its kind, which determines its size.
             is_batch = entries[start] == _BATCH
             size_bytes = BATCH_ENTRY.size if is_batch else MARKER_BYTES
             entry = entries[start : start + size_bytes]
@@ -72,7 +77,9 @@ class EntryWriter:
                 self._add_batch(entry, on_stored)
             else:
                 self._add_control(Marker.decode(entry).batch())
-            self.last_entry, state.high_watermark = entry, state.log_end_offset
+            self.last_entry = entry
+            # Whatever is in the journal is committed.
+            state.high_watermark = state.log_end_offset
             start += size_bytes
 
     def _add_batch(self, entry: bytes, on_stored: OnStored | None) -> None:
@@ -95,6 +102,7 @@ class EntryWriter:
         if crc32c(entry[CHECKED_FROM:]) != entry_crc:
             raise self._corrupt("fails its checksum")
         file, end_offset = file_id(file_name), offset + last_offset_delta + 1
+        # The batch's remaining fields, packed as the segment's index stores them.
         place = PLACE.pack(
             position, batch_crc, last_offset_delta, leader_epoch, attributes & TIMESTAMP_TYPE_MASK
         )
@@ -113,7 +121,11 @@ class EntryWriter:
             on_stored(file, position, size_bytes)
 
     def _add_control(self, batch: RecordBatch) -> None:
-        """Adds a marker or a filler to the last segment, and ends the transaction that a marker decides."""
+        """Adds a control batch to the last segment, and applies it to the producer state.
+
+        The batch is a transaction marker, or a *filler*, which has no records and covers a gap in
+        the offsets.
+        """
         appended, producers = AppendedBatch.of(batch), self._state.producers
         offset, last_offset, size_bytes, time_ms = appended
         epoch = batch.partition_leader_epoch
@@ -151,7 +163,8 @@ class EntryWriter:
         if not segment.files:
             segment.started_ms = self._clock.now_ms()
         if leader_epoch != self._leader_epoch:
-            self._leader_epoch, latest = leader_epoch, state.leader_epochs.latest
+            self._leader_epoch = leader_epoch
+            latest = state.leader_epochs.latest
             if leader_epoch > (-1 if latest is None else latest.epoch):
                 state.leader_epochs.assign(leader_epoch, offset)
         state.log_end_offset = end_offset
@@ -160,8 +173,8 @@ class EntryWriter:
     def _fill_until(self, offset: int) -> None:
         """Fills the offsets from the log end up to `offset` with batches that have no records.
 
-        A rebuild can leave such a gap. Filling it makes segments adjoin, and lets a fetch inside it
-        move on.
+        A rebuild of the database can leave a gap in the offsets. Once the gap is filled, each
+        segment begins where the previous one ends, and a consumer inside the gap can advance.
         """
         if offset < self._state.log_end_offset:
             raise self._corrupt(f"begins at offset {offset}")

@@ -166,10 +166,10 @@ class Tail(Log):
         self.hide_compactable()
 
     def hide_compactable(self) -> None:
-        """Serves a compacted topic's released records only from remote storage.
+        """If the topic is compacted, stops serving the released records from this tail.
 
-        Compaction runs there. A reader must not find a value in the tail, and then miss its
-        tombstone in remote storage.
+        They are then read from remote storage, where compaction runs. Otherwise a consumer could
+        read an old value from the tail, and then miss a tombstone that compaction has removed.
         """
         if self.config.compact:
             self.serve_remotely_below(self.journal_released_offset)
@@ -186,15 +186,16 @@ class Tail(Log):
         return segment.started_ms <= time_ms or segment.predates(wal_epoch, time_ms)
 
     async def limit_rolled_batches(self, max_batches: int, in_use_since_ms: int) -> int:
-        """Keeps the newest rolled segments that fit in `max_batches`, and returns the batches kept.
+        """Frees memory, so that the rolled segments list about `max_batches` batches at most.
 
-        An older segment is folded, or is served from remote storage if it is released. A segment
-        always stays if it has fillers, is folded already, or was begun after `in_use_since_ms`.
-        Tiering normally keeps the rolled segments few.
+        Returns how many batches they still list. The newest segments are preferred, and one that
+        was begun after `in_use_since_ms` is left alone. Tiering normally keeps the rolled segments
+        few.
         """
         kept_batches = 0
         rolled_newest_first = self.diskless.all[-2::-1]
         for segment in rolled_newest_first:
+            # Fillers cover gaps in the offsets. They could not be reloaded from the journal.
             must_stay = (
                 segment.has_fillers or segment.is_folded or segment.started_ms > in_use_since_ms
             )
@@ -203,6 +204,7 @@ class Tail(Log):
             elif segment.end_offset > self.diskless.released_offset:
                 self.fold(segment)
             else:
+                # This segment and all older ones are released, so the tail can drop them.
                 self.serve_remotely_below(segment.end_offset)
                 await self.apply_local_retention()
                 break
@@ -240,8 +242,10 @@ class Tail(Log):
         min_one_batch: bool = True,
         isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
     ) -> LogRead:
+        """Reads batches from WAL files, after reloading their segment if it is folded."""
         if self.config.is_linked:
-            # A consumer may come from the source with an offset that has yet to be copied.
+            # A consumer that comes from the link's source may ask for an offset that has yet
+            # to be copied. It gets an empty read instead of an error.
             fetch_offset = min(fetch_offset, self.log_end_offset)
         if self._state.local_log_start_offset <= fetch_offset:
             await self._unfolded(fetch_offset)
@@ -249,8 +253,8 @@ class Tail(Log):
             raise NotLeaderError(f"{self.topic_id_partition} is no longer on this broker")
         self._state.check_local(fetch_offset, isolation)
         if (located := self.diskless.locate(fetch_offset, isolation)) is None:
-            is_committed = isolation is FetchIsolation.TXN_COMMITTED
-            return LogRead(b"", self._state.offsets(), () if is_committed else None)
+            no_aborted_transactions = () if isolation is FetchIsolation.TXN_COMMITTED else None
+            return LogRead(b"", self._state.offsets(), no_aborted_transactions)
         return await self.diskless.read(
             located, max_bytes, min_one_batch=min_one_batch, isolation=isolation
         )
@@ -281,7 +285,9 @@ class Tail(Log):
 
         A segment without timestamps reports the time of its roll.
         """
+        # Start no lower than the first offset whose records this broker can still supply.
         from_offset = max(from_offset, self._state.held_start_offset)
+        rolled = self.diskless.from_offset(from_offset)[:-1]
         return [
             describe_from(
                 segment,
@@ -289,7 +295,7 @@ class Tail(Log):
                 segment.aborted,
                 segment.max_timestamp_ms if segment.max_timestamp_ms >= 0 else segment.rolled_ms,
             )
-            for segment in self.diskless.from_offset(from_offset)[:-1][:limit]
+            for segment in rolled[:limit]
         ]
 
     @asynccontextmanager
@@ -332,7 +338,8 @@ class Tail(Log):
     async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
         """Raises the log start in the journal and then here, and returns whether it moved.
 
-        The journal comes first, so that no new tail looks for the segments that are deleted next.
+        The segments below `offset` are deleted after this call. The journal must have the new start
+        before that, or a tail that is created later would look for the deleted segments.
 
         Raises:
             UnavailableError: The journal does not have the new start yet.
@@ -356,8 +363,13 @@ class Tail(Log):
         producer_snapshot: bytes | None,
         admit: Callable[[], None] = admit_always,
     ) -> None:
+        """Empties the tail, and continues at `offset` with state from remote storage.
+
+        `admit` runs just before the change, and may raise to prevent it.
+        """
         producers = ProducerState(offset)
         if producer_snapshot is not None:
+            # The snapshot loads in steps, so that a large one does not block the event loop.
             for _ in producers.load(producer_snapshot):
                 await asyncio.sleep(0)
         admit()
@@ -441,10 +453,7 @@ class Tail(Log):
                 segment.base_offset,
                 None if segment is self._segments[-1] else segment.end_offset,
                 segment.logical_bytes,
-                # A future timestamp must not keep this segment, and all later ones.
-                min(segment.max_timestamp_ms, segment.rolled_ms or now_ms)
-                if segment.max_timestamp_ms >= 0
-                else segment.rolled_ms or now_ms,
+                _retention_time_ms(segment, now_ms),
             )
             for segment in self._segments
         )
@@ -452,7 +461,8 @@ class Tail(Log):
         decision = decide_local_retention(summaries, policy, reason, now_ms)
         if decision.roll:
             self._roll()
-        count = min(decision.segments, self.diskless.index_of(state.wal_released_offset))
+        released_count = self.diskless.index_of(state.wal_released_offset)
+        count = min(decision.segments, released_count)
         del self._segments[:count]
         state.first_local_offset = max(state.first_local_offset, self._segments[0].base_offset)
         return count
@@ -460,22 +470,25 @@ class Tail(Log):
     async def _unfolded(self, offset: int) -> TailSegment:
         """Returns the segment that may hold `offset`, reloaded from the journal if it was folded.
 
-        The journal omits released batches. If the segment began with such batches, the local log
-        then starts after them. If it had no others, it is dropped with all older segments, and the
-        first remaining segment is returned.
+        The journal omits released batches, so the reloaded segment may begin later than it did.
+        If all its batches are released, the segment is dropped with all older ones, and the tail's
+        new first segment is returned.
 
         Raises:
             AquiferError: The journal cannot be read.
         """
         segments = self.diskless
-        if not (segment := self._segments[segments.index_of(offset)]).is_folded:
+        segment = self._segments[segments.index_of(offset)]
+        if not segment.is_folded:
             return segment
         async with self._unfolding:
+            # Look the segment up again after each wait, during which it may have been replaced.
             while (segment := self._segments[segments.index_of(offset)]).is_folded:
                 entries = await self._journal.entries(
                     range(segment.base_offset, segment.end_offset)
                 )
                 first_unreleased = offset_of(entries) if entries else segment.end_offset
+                # Replay the entries into a scratch state, because the tail's own has them already.
                 scratch_state = _empty_state(
                     self.topic_id_partition, self._state.config, first_unreleased
                 )
@@ -495,6 +508,18 @@ class Tail(Log):
                 reloaded.rolled_ms = segment.rolled_ms
                 segments.swap(segment, reloaded)
         return segment
+
+
+def _retention_time_ms(segment: TailSegment, now_ms: int) -> int:
+    """Returns the time from which retention counts a segment's age.
+
+    That is its largest timestamp, capped at the time of its roll (now, for the active segment).
+    Without the cap, a timestamp in the future would keep this segment and all later ones.
+    """
+    rolled_ms = segment.rolled_ms or now_ms
+    if segment.max_timestamp_ms < 0:
+        return rolled_ms
+    return min(segment.max_timestamp_ms, rolled_ms)
 
 
 def _empty_state(topic_id_partition: TopicIdPartition, config: LogConfig, offset: int) -> BaseState:

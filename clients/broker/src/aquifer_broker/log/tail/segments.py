@@ -66,16 +66,17 @@ class TailSegment(WalBatches):
             waited_ms = time_ms - self.first_timestamp_ms
         else:
             waited_ms = clock.now_ms() - self.started_ms
-        size_bytes += self.logical_positions[-1]
+        new_size_bytes = self.logical_positions[-1] + size_bytes
         max_index_entries = config.segment_index_bytes // TIME_INDEX_ENTRY_BYTES
         return (
-            size_bytes > config.segment_bytes
+            new_size_bytes > config.segment_bytes
             or waited_ms > config.segment_ms - self._jitter_ms
             or end_offset - self.offsets[0] > INT_MAX
-            # An index has at most one entry for each batch, and for each index interval.
+            # An index gets at most one entry per batch, and at most one per index interval. It can
+            # be full only if there are enough batches (`files` has one item each) and enough bytes.
             or (
                 len(self.files) >= max_index_entries
-                and size_bytes >= max_index_entries * config.index_interval_bytes
+                and new_size_bytes >= max_index_entries * config.index_interval_bytes
             )
         )
 
@@ -138,8 +139,10 @@ class TailSegments(WalRecords):
         bound = state.upper_bound(isolation)
         if not state.local_log_start_offset <= offset < bound:
             return None
-        if offset < segment.offsets[0] and (segment := self.all[self.index_of(offset)]).is_folded:
-            return None
+        if offset < segment.offsets[0]:  # The offset is before the active segment.
+            segment = self.all[self.index_of(offset)]
+            if segment.is_folded:
+                return None
         return segment, range(segment.number_of(offset), segment.number_of(bound))
 
     def aborted_between(self, start_offset: int, end_offset: int) -> Sequence[AbortedTransaction]:

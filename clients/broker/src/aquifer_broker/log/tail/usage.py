@@ -33,8 +33,9 @@ class TailUsage:
         return 0
 
     def active_segment(self, diskless_segment_ms: int | None) -> ActiveSegment | None:
+        """Describes the active segment and when it will roll. Returns None if it is empty."""
         active, config = self._segments.all[-1], self._state.config
-        if not active.files:
+        if not active.files:  # `files` has one item for each batch.
             return None
         return active_segment(
             config,

@@ -79,8 +79,10 @@ class Acceptor:
         self._has_sasl = has_sasl
         self.port = 0
         self._sockets: list[socket.socket] = []
-        self._pause: asyncio.TimerHandle | None = None
+        self._pause: asyncio.TimerHandle | None = None  # Resumes accepting after a pause.
+        # Each silent connection, with the timer that closes it if it stays silent.
         self._silent: dict[_Opening, asyncio.TimerHandle] = {}
+        # Each connection that is getting its protocol, with the task that does so.
         self._handshakes: dict[_Opening, asyncio.Task[None]] = {}
         self._loop: asyncio.AbstractEventLoop
 
@@ -138,6 +140,7 @@ class Acceptor:
             elif self._ssl_context is None:
                 self._open(opening, None)
                 if not self._has_sasl:
+                    # With neither TLS nor SASL, there is no login to wait for.
                     self._admission.logged_in(opening.slot)
             else:
                 self._await_first_byte(opening)

@@ -94,9 +94,10 @@ class _Logins:
                 del self._groups[key]
 
     def suspects(self, host: str) -> list[OrderedDict[Slot, None]]:
-        """Returns the groups of connections that a flood would be in.
+        """Returns the groups of connections that most likely belong to a flood of connections.
 
-        These are the groups from `host`, and the groups from the oldest connection's host.
+        Two hosts are suspected: `host`, from which a new connection has come, and the host of the
+        oldest connection.
         """
         if not self.slots:
             return []
@@ -122,11 +123,12 @@ class Admission:
 
     def __init__(self, limits: ConnectionLimits, *, protected: str | None = None) -> None:
         self._protected = protected
-        self._slots: defaultdict[str, set[Slot]] = defaultdict(set)
+        self._slots: defaultdict[str, set[Slot]] = defaultdict(set)  # All connections, by listener.
         self._logins: defaultdict[str, _Logins] = defaultdict(_Logins)
         self._by_host: Counter[str] = Counter()
         self._overrides: Mapping[str, int] = {}
         self._rates: dict[str | None, TokenBucket] = {}
+        # (listener, limit) -> when a refusal was last logged.
         self._logged_s: dict[tuple[str, Limit], float] = {}
         self.configure(limits)
 
@@ -140,7 +142,7 @@ class Admission:
         rates.update(limits.listener_rates.items())
         former, self._rates = self._rates, {}
         for name, rate in rates.items():
-            if rate < INT_MAX:
+            if rate < INT_MAX:  # INT_MAX means unlimited.
                 # The rate is at least 1, because Kafka delays a connection by one second at most.
                 bucket = self._rates[name] = former.get(name) or TokenBucket(max(1, rate))
                 bucket.set_rate(max(1, rate))
@@ -161,9 +163,11 @@ class Admission:
     def admit(self, slot: Slot, descriptor: int) -> bool:
         """Admits a new connection, and counts it until `release`.
 
-        If a limit is reached, this evicts the oldest connection of the largest suspect group that
-        has not logged in. Returns False if the new connection is refused, in which case the caller
-        must close it.
+        Returns False if the new connection is refused, in which case the caller must close it.
+
+        If the broker or the listener is full, a connection that has not logged in is evicted to
+        make room. `suspects` returns groups of such connections, each from one host. The largest
+        group is most likely a flood, so its oldest connection is evicted.
         """
         listener, host = slot.listener, slot.host
         for bucket in self._buckets(listener):
@@ -228,28 +232,27 @@ class Admission:
         """
         max_open_files, count = open_files_limit(), self.count(listener)
         this_listener = (listener,)
-        if count >= (max_count := self._limits.listener_connections.get(listener, INT_MAX)):
-            return Limit.LISTENER, max_count, this_listener
-        max_count = LOGINS_IN_PROGRESS.most
+        max_on_listener = self._limits.listener_connections.get(listener, INT_MAX)
+        if count >= max_on_listener:
+            return Limit.LISTENER, max_on_listener, this_listener
+        max_logins = LOGINS_IN_PROGRESS.most
         # The broker-wide count does not bound the protected listener, so it has caps of its own: a
         # sixteenth of the open files for logins in progress, and a quarter for all connections.
         if listener == self._protected:
-            max_count = min(
-                max_count,
-                max(_FEW_CONNECTIONS, min(max_open_files // 16, self._limits.connections // 2)),
-            )
-        if len(self._logins[listener].slots) >= max_count:
-            return Limit.LOGINS, max_count, this_listener
+            login_share = min(max_open_files // 16, self._limits.connections // 2)
+            max_logins = min(max_logins, max(_FEW_CONNECTIONS, login_share))
+        if len(self._logins[listener].slots) >= max_logins:
+            return Limit.LOGINS, max_logins, this_listener
         if listener == self._protected:
-            return (
-                (Limit.OPEN_FILES, max_open_files // 4, this_listener)
-                if count >= max_open_files // 4
-                else None
-            )
-        total, (limit, max_count) = self._total(), self._broker_limit(max_open_files)
-        if total >= max_count:
-            return limit, max_count, self._unprotected()
-        # A new descriptor has the lowest free number, so all below it are in use.
+            max_protected = max_open_files // 4
+            is_full = count >= max_protected
+            return (Limit.OPEN_FILES, max_protected, this_listener) if is_full else None
+        total = self._total()
+        limit, max_total = self._broker_limit(max_open_files)
+        if total >= max_total:
+            return limit, max_total, self._unprotected()
+        # Keep the last eighth of the descriptors free. A new descriptor has the lowest free number,
+        # so its number says how many are in use.
         if descriptor >= max_open_files - max_open_files // 8 and total >= _FEW_CONNECTIONS:
             return Limit.OPEN_FILES, total, self._unprotected()
         return None

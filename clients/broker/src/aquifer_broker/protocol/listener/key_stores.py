@@ -32,8 +32,8 @@ def read_key_stores(
     """Reads and checks a listener's key store and trust store, which are PEM, PKCS12 or JKS files.
 
     `key` is the file with the private key, which is `keystore` unless a PEM key has a file of its
-    own. `value` looks up the listener's settings. They are translated into Kafka client properties,
-    for the reader of such properties to parse.
+    own. `value` looks up a setting of the listener. The settings are translated into Kafka client
+    properties, so that the client library's code for key stores can be reused.
 
     Raises:
         InvalidConfigurationError: A file is unusable, or a setting does not fit its format.
@@ -47,7 +47,8 @@ def read_key_stores(
         for store, path in (("keystore", keystore), ("truststore", truststore)):
             if path is not None:
                 properties[f"ssl.{store}.location"] = str(path.absolute())
-                if b"-----BEGIN " not in path.read_bytes():
+                is_pem = b"-----BEGIN " in path.read_bytes()
+                if not is_pem:
                     properties[f"ssl.{store}.password"] = _store_password(store, value)
         is_jks = keystore.read_bytes().startswith(jks.MAGIC)
     except OSError as error:
@@ -65,6 +66,8 @@ def read_key_stores(
         trust, identity = stores.Trust.take(properties), stores.Identity.take(properties)
     except InvalidConfigurationError as error:
         raise _invalid(getattr(error, "complaint", error.message)) from None
+    # `location` and `chain_file` are set only for stores that stay PEM files. The others have been
+    # converted to PEM text in memory, so there is no file to read.
     pem = read_pem_files(
         authorities=truststore if trust.location else None,
         certificates=keystore if identity.chain_file else None,

@@ -49,14 +49,21 @@ class KafkaServer:
         admission: Admission | None = None,
         has_sasl: bool = False,
     ) -> None:
-        """The listeners of a broker share one `admission`, which limits their connections together."""
+        """Does not listen before the context is entered.
+
+        Args:
+            max_stall_s: How long a stalled request may hold memory that other requests wait for.
+            identify: Called with each new connection's client, and its TLS certificate if any.
+            max_login_bytes: The size limit of a request before its client has authenticated.
+            admission: Limits connections. All listeners of a broker share one.
+        """
         self.admission = admission or Admission(ConnectionLimits())
         self.dispatch = dispatch
         self.identify = identify
         self.max_login_bytes = max_login_bytes
         self.login_timeout_s = login_timeout_s
         self.login_gate = asyncio.Semaphore(_LOGIN_REQUESTS_PER_ITERATION)
-        self.turns = WriteScheduler()
+        self.turns = WriteScheduler()  # Connections take turns at writing large responses.
         self.listener = listener
         self.max_request_bytes = max_request_bytes
         self.budget = request_budget
@@ -114,10 +121,10 @@ class KafkaServer:
                 connection.abort()
 
     async def close_stalled(self) -> None:
-        """Frees request memory if other requests are waiting for it. It is called periodically.
+        """Frees request memory if some requests are waiting for it. It is called periodically.
 
-        Connections that have held up others for `max_stall_s` are closed, and long polls whose
-        requests are large are ended early.
+        A connection is closed if its incomplete request holds such memory, and has made no progress
+        for `max_stall_s`. A long poll is answered early if its request is large.
         """
         if not self.budget.waiting:
             return

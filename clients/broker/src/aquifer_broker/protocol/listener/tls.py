@@ -70,7 +70,7 @@ class ListenerTls:
                 f"the files of the SSL listener cannot be used: {error}",
                 metadata={"key": _KEYSTORE, "value": str(keystore)},
             ) from error
-        self._refused = False
+        self._refused = False  # Whether the last reload failed, so that its warning is logged once.
         self.context: ssl.SSLContext = ReloadingContext(lambda: self._server_context)
 
     @property
@@ -102,7 +102,7 @@ class ListenerTls:
 
         If the new files are unusable, this logs one warning and keeps the previous contexts.
         """
-        self._files.look()
+        self._files.look()  # It replaces `material` if the files have changed.
         if self._files.material is self._stores:
             return
         try:

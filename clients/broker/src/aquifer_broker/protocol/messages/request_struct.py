@@ -29,7 +29,11 @@ class RequestStruct:
 
 @functools.cache
 def versioned_class(declared: type[RequestStruct], schema: type[Any]) -> type[Any]:
-    """Returns the subclass of `declared` into which kio reads the version that `schema` describes."""
+    """Builds the dataclass into which kio decodes one version of a struct.
+
+    `declared` is the struct's class in `requests`, and `schema` is kio's class for that version.
+    The result inherits from `declared`, and has the fields of `schema`.
+    """
     hints = typing.get_type_hints(declared)
     fields = [
         (
@@ -52,7 +56,7 @@ def versioned_class(declared: type[RequestStruct], schema: type[Any]) -> type[An
 
 def _versioned_hint(declared_hint: Any, field: dataclasses.Field[Any]) -> Any:
     """Returns the type of kio's field, with a versioned class in place of kio's nested struct."""
-    if "kafka_type" in field.metadata:
+    if "kafka_type" in field.metadata:  # A primitive, or an array of primitives.
         return field.type
     declared, schema = without_none(declared_hint), without_none(field.type)
     hint: Any
@@ -61,4 +65,5 @@ def _versioned_hint(declared_hint: Any, field: dataclasses.Field[Any]) -> Any:
         hint = types.GenericAlias(tuple, (item, ...))
     else:
         hint = versioned_class(declared, schema)
-    return hint if schema is field.type else hint | None
+    is_nullable = schema is not field.type
+    return hint | None if is_nullable else hint

@@ -53,6 +53,7 @@ class BearerExchange:
             self.refusal = str(error)
             return _REFUSAL
         self.user, self.expires_s = bearer.user, bearer.expires_s
+        # The optional authorization id, in which "," and "=" are escaped.
         acting_as = (message["acting_as"] or b"").replace(b"=2C", b",").replace(b"=3D", b"=")
         if acting_as not in (b"", self.user.encode()):
             raise InvalidRequestError("the authorization id is not the token's user")

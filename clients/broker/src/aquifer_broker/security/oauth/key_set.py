@@ -127,6 +127,7 @@ def _verifiers(members: Mapping[str, Any]) -> dict[str, jwt.PyJWK]:
     Raises:
         _UnusableKeyError: The key's type or algorithm is not accepted, or an RSA key is too short.
     """
+    # The key type, followed by the curve unless it is RSA. An example is "EC P-256".
     kind = "RSA" if members["kty"] == "RSA" else f"{members['kty']} {members.get('crv')}"
     if kind not in _ALGORITHMS_BY_KIND:
         raise _UnusableKeyError(f"its kty and crv are not one of {', '.join(_ALGORITHMS_BY_KIND)}")
@@ -137,6 +138,7 @@ def _verifiers(members: Mapping[str, Any]) -> dict[str, jwt.PyJWK]:
         for name in ("x", "y"):
             number = base64url_decode(public[name]).lstrip(b"\0")
             public[name] = base64url_encode(number.rjust(length, b"\0")).decode()
+    # A key that names an algorithm in "alg" may be used only with that one.
     verifiers = {
         algorithm: jwt.PyJWK(public, algorithm)
         for algorithm in _ALGORITHMS_BY_KIND[kind]
@@ -150,7 +152,10 @@ def _verifiers(members: Mapping[str, Any]) -> dict[str, jwt.PyJWK]:
 
 
 def _thumbprints(members: Mapping[str, Any]) -> dict[str, str]:
-    """Returns the thumbprints that a key states, and computes missing ones from its certificate."""
+    """Returns a key's *thumbprints*, the hashes of its certificate, by member name.
+
+    Those that the key does not state are computed from its certificate ("x5c"), if it has one.
+    """
     found = {}
     with suppress(LookupError, TypeError, ValueError):
         certificate = base64.b64decode(members["x5c"][0])

@@ -47,11 +47,12 @@ class ProviderKeys:
         """Reads a file at once, and raises `InvalidConfigurationError` if it is unusable."""
         self.spacing_s, self.stale_s = spacing_s, stale_s
         self._download = Download(source)
-        # A query may hold a secret.
+        # The URL for logs and messages. It omits the query, which may hold a secret.
         self._name = urlsplit(source.url)._replace(query="", fragment="").geturl()
         self._keys = KeySet()
         self._failure: str | None = "the first read has not finished"
-        self._attempted_s = self._woken_s = -math.inf
+        self._attempted_s = -math.inf  # When the last finished read began.
+        self._woken_s = -math.inf  # When a caller last woke `loop` for an extra read.
         self._attempt_ended = asyncio.Event()
         refresh_ms = source.refresh_ms
         if source.file:
@@ -87,6 +88,7 @@ class ProviderKeys:
     async def finding(self, broker: str) -> Finding | None:
         """Returns a finding if the keys cannot be read now. It is an error if the broker has no keys at all."""
         if time.monotonic() - self._attempted_s >= self.stale_s:
+            # The last result is too old. Nothing makes a new read needless, so wait for one.
             await self._read_again(lambda: False)
         if self._failure is None:
             return None
@@ -112,8 +114,9 @@ class ProviderKeys:
         def is_done() -> bool:
             return self._attempted_s >= asked_s or is_needless()
 
-        # Requested reads are `spacing_s` apart. After that wait, the first caller wakes the loop.
+        # Callers may wake the loop only once in `spacing_s`, so wait for the rest of that time.
         await self._wait(is_done, self._woken_s + self.spacing_s - asked_s)
+        # Wake the loop, unless another caller has done so since this call began.
         if not is_done() and self._woken_s < asked_s:
             self._woken_s = time.monotonic()
             self.loop.wake()
@@ -151,8 +154,8 @@ class ProviderKeys:
     def _use(self, document: bytes) -> None:
         """Replaces the keys with those in a key set document, and logs what has changed.
 
-        If the new set has no usable key, this raises `ValueError` but still replaces the old keys,
-        because the provider has withdrawn them.
+        If the new set has no usable key, this raises `ValueError`. The old keys are dropped even
+        then, because the provider has stopped publishing them.
         """
         before, self._keys, self._failure = self._keys, KeySet(document), None
         for key_id, reason in sorted(set(self._keys.skipped) - set(before.skipped)):

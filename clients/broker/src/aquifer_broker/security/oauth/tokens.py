@@ -58,7 +58,9 @@ class TokenValidator:
         """
         settings = self._settings
         try:
-            key = await self._key(*_algorithm_and_key_names(token.partition(".")[0]))
+            encoded_header, _, _ = token.partition(".")
+            algorithm, key_id, thumbprints = _algorithm_and_key_names(encoded_header)
+            key = await self._key(algorithm, key_id, thumbprints)
             claims = self._decoder.decode(
                 token,
                 key,
