@@ -60,17 +60,15 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     keep_freed_memory()
     error_prefix = _NAME
     try:
-        flag_values = {
-            key: vars(arguments)[key] for key in (READ_REPLICA_OF, REPLICA_TOPICS, WORKERS)
-        }
-        flags = (f"{key}={value}" for key, value in flag_values.items() if value is not None)
-        config = load_broker_config(arguments.properties, [*arguments.override, *flags])
+        config = load_broker_config(arguments.properties, _overrides(arguments))
         keep_files_private()
         check_plugins(config)
         check_exposure(config)
         log = LogSettings(format=LogFormat(config.log_format), level=LogLevel(config.log_level))
         configure_logging(log, _NAME)
-        instance_id, heartbeat = None if config.is_stateless else f"broker-{config.node_id}", None
+        # A stateless broker has no node id yet by which its telemetry could name it.
+        instance_id = None if config.is_stateless else f"broker-{config.node_id}"
+        heartbeat = None
         if config.workers > 1:
             # Only the workers return from this call. The parent exits in it.
             config, instance_id, heartbeat = fork_workers(config)
@@ -100,6 +98,13 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
         log_failure("broker_failed", error, _NAME)
         sys.exit(1)
     sys.exit(0)
+
+
+def _overrides(arguments: argparse.Namespace) -> list[str]:
+    """Returns `key=value` for each `--override`, and then for each flag that sets a property."""
+    flag_values = {key: vars(arguments)[key] for key in (READ_REPLICA_OF, REPLICA_TOPICS, WORKERS)}
+    flags = (f"{key}={value}" for key, value in flag_values.items() if value is not None)
+    return [*arguments.override, *flags]
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -153,12 +158,14 @@ async def _run_until_stopped(node: BrokerNode, *, is_worker: bool) -> None:
     is_signalled = False
 
     def stop(number: signal.Signals) -> None:
+        """Handles SIGTERM or SIGINT: aborts an unfinished start, and asks the node to stop."""
         nonlocal is_signalled
-        # A broker that still waits for its view of the cluster has no clients to drain.
+        # A broker that is still starting has no clients to drain.
         if not serving and not is_signalled:
             main_task.cancel()
-        # A service manager may send SIGTERM to every process, so a worker may get it twice.
-        skips_grace = number == signal.SIGINT if is_worker else is_signalled
+        # A second signal normally skips the grace period. But a worker may get SIGTERM twice, from
+        # its parent and from a service manager, so in a worker only SIGINT skips it.
+        skips_grace = (number == signal.SIGINT) if is_worker else is_signalled
         if skips_grace:
             node.skip_grace.set()
         is_signalled = True
@@ -190,7 +197,7 @@ async def _run_until_stopped(node: BrokerNode, *, is_worker: bool) -> None:
     except asyncio.CancelledError:
         if not is_signalled:
             raise
-        main_task.uncancel()
+        main_task.uncancel()  # `stop` has cancelled the start, which is a clean exit.
 
 
 if __name__ == "__main__":

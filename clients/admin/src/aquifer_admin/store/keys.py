@@ -138,7 +138,8 @@ async def rewrap_key(
         )
     stored = [segment async for segment in session.storage.stored_segments("", _WHOLE_STORE_S)]
     segments = [segment.metadata for segment in stored if segment.key_id == key_id]
-    # If segments use the key, its id is not misspelt, and each segment reports a missing key itself.
+    # The id may be misspelt only if no segment uses it. If segments use a key that the key ring
+    # lacks, the rewrap of each segment reports that.
     if not segments:
         await require_known_key(session, key_id)
     outcomes = await rewrap_segments(session, segments, progress)
@@ -156,9 +157,10 @@ async def rewrap_trash(session: Session, key_id: str) -> int:
 
 
 async def _active_keys(session: Session) -> tuple[set[str], list[str]]:
-    """Returns the active keys of all storage replicas, and a sentence for each replica it missed.
+    """Returns the ids of the keys that the storage replicas encrypt new data with.
 
-    It asks the replicas in `--storage`, and all others that report to the metadata service.
+    It asks the replicas named in `--storage`, and all others that report to the metadata service.
+    The second result has a sentence for each of the others that could not be asked.
     """
     named = (await session.by_address()).storage_replicas
     active = set(await in_parallel(map(_active_key, named)))
@@ -168,19 +170,22 @@ async def _active_keys(session: Session) -> tuple[set[str], list[str]]:
         others, missed = [], await _without_metadata(session, "Other storage replicas", error)
 
     async def ask(replica: Replica) -> None:
-        cause = "it listens only on the loopback of its host"
+        """Adds the replica's active key to `active`, or the cause of the failure to `missed`."""
         if replica.host == socket.gethostname() or is_exposed(replica.address):
             try:
                 active.add(await _active_key(session.storage_at(replica.address)))
                 return
             except AquiferError as error:
                 cause = error.message
+        else:
+            cause = "it listens only on the loopback of its host"
         remedy = "Name it in --storage, from a host that reaches it."
         if replica.state == SILENT:
             remedy = f"If it is gone for good, run `aquifer services forget {shell_arguments(replica.address)}`."
         missed.append(f"The active key of {replica.name} is unknown: {cause}. {remedy}")
 
     await in_parallel(map(ask, others))
+    # A replica that does not encrypt answers with an empty key id.
     return active - {""}, sorted(missed)
 
 
@@ -208,7 +213,11 @@ async def _other_replicas(session: Session, named: Sequence[Storage]) -> list[Re
 
 
 async def _without_metadata(session: Session, subject: str, error: AquiferError) -> list[str]:
-    """Says what a failure of the metadata service hides. It hides nothing if the storage services run without one."""
+    """Returns a sentence that `subject` was not examined, because the metadata service failed.
+
+    Returns no sentence if the storage services run without a metadata service, because there is
+    then nothing to examine. A service that uses one reports `verifies_store`.
+    """
     for storage in session.storage_replicas:
         if (await storage.get_capabilities()).verifies_store:
             return [f"{subject} were not examined: {error.message}."]

@@ -23,7 +23,7 @@ def choose_location(typed: str, served: Mapping[str, str], bound: str | None) ->
 
     Args:
         served: The locations of the storage services that answered, by address.
-        bound: The location in metadata.
+        bound: The location that the metadata service has recorded as the cluster's store, if any.
 
     Raises:
         PreconditionError: `typed` matches none of the services' locations or several, or no service
@@ -33,7 +33,7 @@ def choose_location(typed: str, served: Mapping[str, str], bound: str | None) ->
     if typed in served.values():
         return typed
     if served:
-        matching = {location for location in served.values() if _means(typed, location)}
+        matching = {location for location in served.values() if _matches_loosely(typed, location)}
         if len(matching) == 1:
             return matching.pop()
         listing = ", ".join(f"{address} has {location}" for address, location in served.items())
@@ -43,8 +43,10 @@ def choose_location(typed: str, served: Mapping[str, str], bound: str | None) ->
             "other stores then stop copying and deleting"
         )
     location = complete_location(typed)
-    if bound and bound != location and _means(location, bound) and _LOCATION.fullmatch(bound):
-        # A key prefix need not end with a slash, so these can be two stores.
+    differs_only_in_spelling = bound and bound != location and _matches_loosely(location, bound)
+    if bound and differs_only_in_spelling and _LOCATION.fullmatch(bound):
+        # `s3://bucket/logs` may be a typo for `s3://bucket/logs/`. It may also be another store,
+        # because a key prefix need not end with a slash.
         raise _refusal(
             f"no storage service answers to tell {location} from {bound}, which metadata has."
             f" Run `aquifer store adopt {shell_arguments(bound)}`, or add --force if the key prefix has changed"
@@ -68,7 +70,8 @@ def complete_location(typed: str) -> str:
     return location
 
 
-def _means(typed: str, location: str) -> bool:
+def _matches_loosely(typed: str, location: str) -> bool:
+    """Compares locations, ignoring a missing scheme, the bucket's case and extra slashes."""
     (scheme, path), (actual_scheme, actual_path) = _split(typed.strip()), _split(location)
     return scheme in ("", actual_scheme) and _names(path) == _names(actual_path)
 

@@ -180,11 +180,14 @@ def command[**P](
     The command also gets the shared options, prints the function's report, and exits with its code.
 
     Args:
-        asks_kafka: The command also gets the options of `KafkaOptions`, to ask Apache Kafka.
-        talks_kafka: It gets those options because it uses the Kafka protocol with broker nodes too.
-        nodes_only: In a deployment with only Apache Kafka, a notice says why the report is empty.
-        kafka_tool: In such a deployment, a failure says that the command does not apply, and names
-            this tool of Kafka.
+        asks_kafka: Adds `--bootstrap` and the other `KafkaOptions`, for a command that uses them
+            only to query Apache Kafka.
+        talks_kafka: Adds the same options, for a command that sends Kafka requests to either broker
+            nodes or Apache Kafka. Only the help of `--bootstrap` differs.
+        nodes_only: The command applies only to broker nodes. If the deployment has only Apache
+            Kafka, a notice says why the report is empty.
+        kafka_tool: The Apache Kafka tool that does the same job. If the command fails in a
+            deployment with only Apache Kafka, the error points to this tool.
         on_read_replica: The command may use a read replica's metadata. Kafka requests may always go
             to a read replica.
         hidden: The help of the command's group does not list it.
@@ -196,9 +199,12 @@ def command[**P](
     def register(
         function: Callable[Concatenate[Session, P], Awaitable[Report]],
     ) -> Callable[Concatenate[Session, P], Awaitable[Report]]:
+        """Adds `function` to `app` behind a synchronous wrapper, and returns it unchanged."""
+        # The first parameter is the session, which is not part of the command line.
         own_parameters = list(inspect.signature(function).parameters.values())[1:]
 
         def run(**arguments: Any) -> None:
+            """Runs the command in a new session, prints its report, and exits with its code."""
             shared = {key: arguments.pop(key) for key in shared_options}
             options = _connection_options(shared)
             _check_choice(arguments)
@@ -226,10 +232,10 @@ def command[**P](
 
 
 def _check_choice(arguments: Mapping[str, Any]) -> None:
-    """Refuses an empty topic or topic id in a command that has one of the `_CONSENTS` options.
+    """Refuses an empty topic or topic id in a command that changes something.
 
-    Such a command changes something, and a script's unset variable would choose all topics, or the
-    wrong one.
+    Such a command has a `--yes`, `--write` or `--apply` option (`_CONSENTS`). An empty value often
+    comes from an unset variable in a script, and would select all topics or the wrong one.
     """
     if arguments.keys().isdisjoint(_CONSENTS):
         return
@@ -245,7 +251,8 @@ async def _explained(
 
     A missing topic gets a hint if it is in the trash. In a deployment with only Apache Kafka, a
     failure is replaced by a pointer to Kafka's `tool`, and a `nodes_only` command gets a notice.
-    The work can run before that check, because it finds nothing to change in such a deployment.
+    The kind of deployment is checked only after the work has run. That is safe, because the work
+    finds nothing to change without broker nodes.
     """
     text = f"{_NODES_ONLY}; for Apache Kafka, use {tool}" if tool else _NODES_ONLY
 
@@ -292,14 +299,16 @@ def _connection_options(given: dict[str, Any]) -> ConnectionOptions:
     if (certificate is None) is not (key is None):
         raise typer.BadParameter("--tls-certificate and --tls-key must be used together")
     files = {"ca_file": given["tls_ca"], "certificate_file": certificate, "key_file": key}
-    if given["token_file"] and not any(files.values()):
+    uses_tls = any(files.values())
+    if given["token_file"] and not uses_tls:
         raise typer.BadParameter("--token-file needs --tls-ca: a token is never sent in plaintext")
-    if (name := given["tls_server_name"] or None) and not any(files.values()):
+    server_name = given["tls_server_name"] or None
+    if server_name and not uses_tls:
         raise typer.BadParameter("--tls-server-name needs --tls-ca")
     return ConnectionOptions(
         **{role.value: _parse_addresses(role, given[role.value]) for role in _DEFAULTS},
         timeout_s=given["timeout_s"],
-        tls=TlsClientSettings(**files, server_name=name) if any(files.values()) else None,
+        tls=TlsClientSettings(**files, server_name=server_name) if uses_tls else None,
         token_file=given["token_file"],
         kafka=KafkaOptions(**{key: given.get(key) or None for key in _KAFKA}),
     )

@@ -39,6 +39,8 @@ def with_audit(report: Report, findings: Sequence[Finding]) -> Report:
     The command has already done its work, so it fails only if a finding proves that records are
     lost.
     """
+    # A log end that fell has lost records even if the finding is only a warning, as it is for a
+    # topic that allows unclean leader elections.
     is_lost = any(
         (finding.is_error and finding.code in LOSSES | MOVED_BOUNDS)
         or finding.code is FindingCode.LOG_END_FELL

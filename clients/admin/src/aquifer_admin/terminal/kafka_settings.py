@@ -13,7 +13,9 @@ def admin_settings(session: Session) -> ClientSettings:
     use the same file.
     """
     given = session.options.kafka
-    if tuning := ClientSettings.read(None, None, given.properties).tuning:
+    from_command_line = ClientSettings.read(None, None, given.properties)
+    # `tuning` holds the properties that are not about security.
+    if tuning := from_command_line.tuning:
         raise typer.BadParameter(
             f"{min(tuning)} has no effect on this command; use only security.*, ssl.* and sasl.*",
             param_hint="--property",

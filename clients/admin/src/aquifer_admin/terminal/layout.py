@@ -67,15 +67,7 @@ class FittedTable:
         """Yields the headings, and then each row followed by its moved columns."""
         widths = self._plan(options.max_width)
         moved_columns = [column for column in range(len(self._headings)) if column not in widths]
-        titles = {
-            number: textwrap.wrap(self._headings[number].text, width)
-            for number, width in widths.items()
-        }
-        height = max(map(len, titles.values()))
-        padded = {
-            number: Cell([""] * (height - len(lines)) + lines) for number, lines in titles.items()
-        }
-        yield from self._lines(padded, widths, _HEADER)
+        yield from self._lines(self._heading_cells(widths), widths, _HEADER)
         for row in self._rows:
             cells = {column: row[column] for column in widths}
             # A name that is too wide for column 0 gets a line of its own above the row.
@@ -86,18 +78,33 @@ class FittedTable:
                 if self._headings[column].wraps and self._widest[column] > widths[column]:
                     cells[column] = _wrapped(console, cell, widths[column])
             yield from self._lines(cells, widths)
-            if labelled_values := [
-                self._labelled(number, row[number])
-                for number in moved_columns
-                if _has_value(row[number])
-            ]:
-                text = Text(_GAP, overflow="fold").join(labelled_values)
-                # A command must stay on one line, so that it can be pasted.
-                if COMMAND_START in text.plain:
-                    for line in wrapped(text.plain, options.max_width - _INDENT):
-                        yield from (Segment(" " * _INDENT + line), Segment.line())
-                else:
-                    yield Padding(text, (0, 0, 0, _INDENT), expand=False)
+            yield from self._below_row(row, moved_columns, options.max_width)
+
+    def _heading_cells(self, widths: dict[int, int]) -> dict[int, Cell]:
+        """Wraps each heading to its column's width, and aligns all headings at the bottom."""
+        titles = {
+            number: textwrap.wrap(self._headings[number].text, width)
+            for number, width in widths.items()
+        }
+        height = max(map(len, titles.values()))
+        return {
+            number: Cell([""] * (height - len(lines)) + lines) for number, lines in titles.items()
+        }
+
+    def _below_row(self, row: Sequence[Cell], columns: Sequence[int], width: int) -> RenderResult:
+        """Yields a row's values in `columns` as indented `HEADING: value` text, if it has any."""
+        labelled_values = [
+            self._labelled(number, row[number]) for number in columns if _has_value(row[number])
+        ]
+        if not labelled_values:
+            return
+        text = Text(_GAP, overflow="fold").join(labelled_values)
+        # A command must stay on one line so that it can be pasted, and `wrapped` keeps it whole.
+        if COMMAND_START in text.plain:
+            for line in wrapped(text.plain, width - _INDENT):
+                yield from (Segment(" " * _INDENT + line), Segment.line())
+        else:
+            yield Padding(text, (0, 0, 0, _INDENT), expand=False)
 
     def _plan(self, width: int) -> dict[int, int]:
         """Returns the width of each column that stays in the row, by column number.
@@ -138,17 +145,20 @@ class FittedTable:
             words = heading.text.split() if split_headings else [heading.text]
             heading_width = max([1, *map(cell_len, words)])
             widths[column] = full_widths[column] = max(heading_width, widest[column])
-            if heading.wraps and column:
+            if heading.wraps and column != 0:  # Column 0 names the row, and is not narrowed.
                 widths[column] = max(heading_width, min(widest[column], _NARROWEST_TEXT))
         spare = width - sum(widths.values()) - len(_GAP) * (len(kept) - 1)
         if spare < 0:
             return None
+        # Each narrowed column gets an equal share of the spare width. The narrowest goes first, so
+        # that the part of its share that it does not need passes to the wider columns.
         narrowed = sorted(
             (column for column in kept if full_widths[column] > widths[column]),
             key=full_widths.__getitem__,
         )
         for index, column in enumerate(narrowed):
-            added = min(full_widths[column] - widths[column], spare // (len(narrowed) - index))
+            share = spare // (len(narrowed) - index)
+            added = min(full_widths[column] - widths[column], share)
             widths[column] += added
             spare -= added
         return widths
@@ -156,7 +166,10 @@ class FittedTable:
     def _lines(
         self, cells: dict[int, Cell], widths: dict[int, int], style: Style | None = None
     ) -> Iterator[Segment]:
-        """Yields the terminal lines of one row. Padding is held back until text follows it."""
+        """Yields the terminal lines of one row, whose cells may have several lines each.
+
+        Spaces are written only when text follows them, so that no line ends in spaces.
+        """
         for texts in zip_longest(*(cell.lines for cell in cells.values()), fillvalue=""):
             pending_spaces = ""
             for (column, cell), text in zip(cells.items(), texts, strict=True):

@@ -27,9 +27,10 @@ def moves_report(proposal: Proposal, outcome: Outcome, *notes: str) -> Report:
     """Returns the report of a proposal and its outcome, followed by `notes` on what to do next."""
     moves, brokers = list(map(asdict, proposal.moves)), list(map(asdict, proposal.brokers))
     moving = list(map(asdict, outcome.moving))
+    has_pending_elections = bool(proposal.elections) and not outcome.applied
     document: Document = {
         "applied": outcome.applied,
-        "done": not (moving or outcome.errors) and (outcome.applied or not proposal.elections),
+        "done": not (moving or outcome.errors or has_pending_elections),
         "moves": moves,
         "copy_bytes": proposal.copy_bytes,
         "throttle_bytes_per_second": None if proposal.throttle == LONG_MAX else proposal.throttle,
@@ -132,7 +133,7 @@ def _result(proposal: Proposal, outcome: Outcome) -> list[str]:
             " `aquifer status` shows them.",
             "Run this again without --no-wait to wait for them, elect leaders and lift the throttle.",
         ]
-    if not proposal.elections:
+    if not proposal.elections:  # A proposal with moves also has elections.
         return ["Nothing has to move."]
     moves, leaders = counted(len(proposal.targets), "move"), counted(outcome.elected, "leader")
     return [f"Done: {moves}, and {leaders} elected."]

@@ -32,15 +32,16 @@ def read_password(file: str | None) -> str:
             if from_input and is_interactive():
                 source = "the prompt"
                 return _prompted()
+            # File descriptor 0 is standard input, which must stay open.
             with open(0 if from_input else str(file), "rb", closefd=not from_input) as opened:
                 data = opened.read(_MAX_BYTES + 1)
         if len(data) > _MAX_BYTES:
             raise ValueError(f"it has more than {_MAX_BYTES} bytes; give only the password")
         lines = decode_edited_text(data).split("\n")
-        password, *more = [line for line in lines if line.strip()] or [""]
-        if more:
+        non_blank_lines = [line for line in lines if line.strip()]
+        if len(non_blank_lines) > 1:
             raise ValueError("there are several lines; give only the password")
-        return _checked(password)
+        return _checked(non_blank_lines[0] if non_blank_lines else "")
     except OSError as error:
         raise UsageError(f"{source}: {error.strerror}") from None
     except UnicodeError:

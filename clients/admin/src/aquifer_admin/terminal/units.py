@@ -45,11 +45,11 @@ def duration_ms(text: str) -> int:
     terms = _terms(text)
     if any(unit == "M" for _, unit in terms):
         raise _invalid("duration", text, "M could be minutes or months; use m, or days such as 30d")
-    units = [_MS.get(unit.lower(), 0) for _, unit in terms]
+    units_ms = [_MS.get(unit.lower(), 0) for _, unit in terms]  # An unknown unit gives 0.
     # Every unit must be known and appear once, with the largest first.
-    if not terms or not all(units) or units != sorted(set(units), reverse=True):
+    if not terms or 0 in units_ms or units_ms != sorted(set(units_ms), reverse=True):
         raise _invalid("duration", text, _DURATION_FORMS)
-    total = sum(number * unit for (number, _), unit in zip(terms, units, strict=True))
+    total = sum(number * unit_ms for (number, _), unit_ms in zip(terms, units_ms, strict=True))
     return _whole("duration", text, Fraction(total), "1ms")
 
 
@@ -68,13 +68,17 @@ def size_bytes(text: str | int) -> int:
     """Parses `10GiB`, `1.5 MB` or a number of bytes. `kB` is 1,000 bytes; `KiB`, `Ki` and `K` are 1,024."""
     text = str(text)
     terms = _terms(text)
-    if len(terms) != 1 or (unit := _BYTES.get(terms[0][1].lower())) is None:
+    if len(terms) != 1:
         raise _invalid("size", text, _SIZE_FORMS)
-    if unit == 1 and "." in text:
+    number, unit = terms[0]
+    bytes_per_unit = _BYTES.get(unit.lower())
+    if bytes_per_unit is None:
+        raise _invalid("size", text, _SIZE_FORMS)
+    if bytes_per_unit == 1 and "." in text:
         raise _invalid(
             "size", text, "a number of bytes has no decimal point; add a unit, or omit it"
         )
-    return _whole("size", text, terms[0][0] * unit, "1B")
+    return _whole("size", text, number * bytes_per_unit, "1B")
 
 
 def size_up_to(max_bytes: int) -> Callable[[str | int], int]:

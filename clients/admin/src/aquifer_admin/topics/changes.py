@@ -53,7 +53,8 @@ async def alter_topic(
             await metadata.alter_configs(ConfigResource.TOPIC, name, changes, validate_only=True)
         growth = NewPartitions(name=name, total_count=partitions)
         [extended] = await metadata.create_partitions([growth], validate_only=validate_only)
-        if extended.reason or not changes:
+        is_refused = bool(extended.reason)
+        if is_refused or not changes:
             return Alteration(extended=extended)
     try:
         configs = await metadata.alter_configs(
@@ -65,9 +66,8 @@ async def alter_topic(
         text = f"the partitions were added, the settings were not changed: {error.message}"
         raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
     notices = await read_disk_notices(metadata, name, configs.values)
-    if not validate_only and any(
-        change.key in (DISKLESS_ENABLE, DISKLESS_MODE) for change in changes
-    ):
+    may_start_conversion = any(change.key in (DISKLESS_ENABLE, DISKLESS_MODE) for change in changes)
+    if may_start_conversion and not validate_only:
         notices += await _conversion_notices(metadata, name)
     return Alteration(
         extended=extended, configs=configs.values, omitted_configs=configs.omitted, notices=notices

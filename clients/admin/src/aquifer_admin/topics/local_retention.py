@@ -24,5 +24,7 @@ async def read_disk_notices(
     except AquiferError as error:
         return (f"The local.retention.ms of {name} could not be checked: {error.message}",)
     retention = retention_of(configs, defaults)
+    # There is advice for any topic that keeps all its records on disk. That is a surprise only if
+    # the topic's segments are also copied to the store.
     advice = retention.advice(name)
     return (advice,) if advice and retention.is_copied else ()

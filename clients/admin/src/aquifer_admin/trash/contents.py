@@ -150,8 +150,9 @@ async def read_deleted_topics(metadata: Metadata, name: str = "") -> list[Delete
 async def read_trash(session: Session, name: str = "") -> Trash:
     """Returns what the trash holds of the topics with a name, or of all topics.
 
-    The store's trash is listed after the records in place, because records move there. A record
-    that moves meanwhile is therefore never missed.
+    Deleted records move from their topic's own segments to the store's trash. The records in place
+    are read first and the store's trash second, so that a record that moves meanwhile is not
+    missed.
     """
     state = await session.metadata.describe_trash()
     topics = await read_deleted_topics(session.metadata, name)
@@ -168,6 +169,8 @@ async def read_trash(session: Session, name: str = "") -> Trash:
         for page in pages
         for entry in page.entries
     ]
+    # Each partition with deleted records in place gets one more row, which leaves out the records
+    # that the store's trash already has.
     moved_to_store = {
         (row.topic_id, row.partition): row
         for row in segments
@@ -179,8 +182,9 @@ async def read_trash(session: Session, name: str = "") -> Trash:
     segments += (row for row in in_place if row.offsets)
     segments.sort(key=lambda row: (row.topic, row.topic_id, row.partition, row.start_offset))
     if not name:
-        # A topic whose tiering was disabled can have deleted records on its disks too. Those must
-        # not outlast an erasure and be tiered later, so the topic's starts are included.
+        # Without a name, `read_starts` may miss a topic whose tiering was disabled. That topic can
+        # still have deleted records on its disks. An erasure needs the topic's starts, or those
+        # records would survive it and could be tiered later.
         switched_off = {row.topic for row in segments if row.reason == TrashReason.TIERING_DISABLED}
         for topic in sorted(switched_off):
             topic_starts = await read_starts(session, snapshot, topic)
@@ -231,8 +235,8 @@ async def _with_logs(
 ) -> list[DeletedTopic]:
     """Returns the deleted topics with offset counts and untiered bytes from their leaders.
 
-    The metadata service has only the offsets of the last audit or checkpoint. Its count serves as a
-    minimum if some leaders do not answer.
+    The counts in `topics` come from the metadata service, and are only as recent as the last audit
+    or checkpoint. If some of a topic's leaders do not answer, that older count is the minimum.
     """
     hosted_by_id = {
         each.topic_id: snapshot.hosted(KafkaUuid.parse(each.topic_id)) for each in topics
@@ -241,6 +245,7 @@ async def _with_logs(
     logs = await describe_leaders(session, snapshot, partitions)
 
     def completed(topic: DeletedTopic) -> DeletedTopic:
+        """Returns the topic with its leaders' figures, or unchanged if no broker hosts it."""
         if (info := hosted_by_id[topic.topic_id]) is None:
             return topic
         answered = [logs[where] for where in partitions_of(info) if where in logs]
@@ -258,14 +263,17 @@ async def _with_logs(
 def _in_place(starts: Starts, moved: DeletedSegments | None) -> DeletedSegments:
     """Returns the row for a partition's deleted records that are still in place.
 
-    Records that have already `moved` to the store's trash are left out; a database from a backup
-    still lists their segments. The bytes are estimated in proportion to the offsets.
+    `moved` is the partition's row in the store's trash, if it has one. The records in `moved` are
+    left out, so that they do not count twice: a database that was restored from a backup still
+    lists their segments as in place. The bytes are estimated in proportion to the offsets.
     """
     recorded, offsets = starts.recorded, starts.offsets
     stored_bytes = recorded.size_bytes
+    # Deleted records that await tiering count for their share of the leader's untiered bytes.
     if (log := starts.log) and starts.untiered:
         offsets_in_log = log.log_end_offset - log.kept_start_offset
         stored_bytes += log.local_only_bytes * len(starts.untiered) // offsets_in_log
+    # If the first of the offsets are in the store's trash, the row starts after them.
     if moved and offsets and offsets.start in (moved_offsets := moved.unbroken_range):
         offsets = range(moved_offsets.stop, offsets.stop)
         stored_bytes = stored_bytes * len(offsets) // len(starts.offsets)
@@ -292,10 +300,13 @@ def _segments(
     """
     start, end, offsets = found.start_offset, found.end_offset + 1, found.offsets
     if starts := known.get((found.partition.topic_id, found.partition.partition)):
+        # Records below the kept start are erased. If it lies within the segments, the row starts
+        # there.
         start = (
             kept_start if start < (kept_start := starts.recorded.kept_start_offset) < end else start
         )
-        # This subtracts the offsets in the segments' span that are past their grace period.
+        # The segments span `end - found.start_offset` offsets, of which `starts.count` are still in
+        # their grace period. The difference is subtracted.
         offsets = max(0, offsets - (end - found.start_offset) + starts.count(range(start, end)))
     is_own = found.cluster_digest == own_digest
     return _converted(DeletedSegments, found, is_own=is_own, offsets=offsets, start_offset=start)

@@ -49,7 +49,10 @@ class Starts:
 
     @property
     def offsets(self) -> range:
-        """The deleted offsets that can be restored, and are not in the store's trash."""
+        """The deleted offsets that can be restored, and are not in the store's trash.
+
+        The older ones are in the partition's remote segments, and the newer ones are `untiered`.
+        """
         recorded, end = self.recorded, self.log_start_offset
         if not recorded.kept_until_ms:  # The topic has no trash, or the partition is deleted.
             return range(0)
@@ -57,6 +60,7 @@ class Starts:
         # The partition's finished segments span `stored_offset` to `tiered_offset`, if it has any.
         if recorded.HasField("stored_offset"):
             first = min(first, max(recorded.stored_offset, recorded.kept_start_offset))
+            # If the leader holds no deleted records, nothing after those segments can be restored.
             end = end if self.untiered else min(end, recorded.tiered_offset)
         return range(first, end)
 
@@ -67,10 +71,11 @@ class Starts:
 
 
 async def read_starts(session: Session, snapshot: Snapshot, name: str = "") -> list[Starts]:
-    """Returns the starts of the tiered partitions of the topics with a name.
+    """Reads the kept start and log start of tiered partitions, from metadata and from the leaders.
 
-    Without a name, it covers all partitions that have deleted records in place, and asks only the
-    leaders that may hold untiered ones.
+    With a `name`, it covers every partition of the topics with that name. Without one, it covers
+    all partitions that have deleted records in place. It then asks a leader only if tiering has not
+    reached the log start, because only that leader can hold deleted records that are not tiered.
     """
     recorded = await _read_recorded(session.metadata, name)
     asked = [
@@ -78,8 +83,8 @@ async def read_starts(session: Session, snapshot: Snapshot, name: str = "") -> l
     ]
     logs = await describe_leaders(session, snapshot, asked)
     if any(recorded[where].tiered_offset < log.kept_start_offset for where, log in logs.items()):
-        # Records that were tiered between the two reads above appear in neither, so metadata is
-        # read again.
+        # A leader has dropped records that the metadata above does not show as tiered. Records that
+        # were tiered between the two reads would appear in neither, so metadata is read again.
         recorded = await _read_recorded(session.metadata, name)
     return [Starts(where, row, logs.get(where)) for where, row in recorded.items()]
 
@@ -96,6 +101,8 @@ async def describe_leaders(
 
     A partition is omitted if its leader does not answer.
     """
+    # With `catch_up`, the broker waits for a log that is briefly without a leader because its topic
+    # is moving to the trash.
     queries = (
         (
             info.leader,

@@ -68,8 +68,8 @@ class LogOutline(NamedTuple):
     def start_under(self, limit: Limit, now_ms: int) -> int:
         """Returns the log start offset after retention has applied a limit of size and age.
 
-        Segments are deleted from the oldest on, until one is neither too old nor surplus to the
-        size.
+        Segments are deleted from the oldest on. A segment is deleted if it is too old, or if the
+        log without it still reaches the size limit. Deletion stops at the first segment that stays.
         """
         start = self.start_offset
         surplus = sum(span.size_bytes for span in self.spans) - limit.size_bytes
@@ -147,7 +147,8 @@ class Loss:
 async def change_text(session: Session, name: str, changes: Sequence[ConfigChange]) -> str | None:
     """Returns a warning about the records that a change of configs deletes at once, or None.
 
-    A change that the metadata service will refuse deletes nothing.
+    The metadata service validates the change first, and answers with the resulting configs. If it
+    refuses the change, nothing will be deleted, so there is no warning.
     """
     snapshot = await session.metadata.snapshot()
     topic = next((topic for topic in snapshot.topics if topic.name == name), None)
@@ -163,6 +164,7 @@ async def change_text(session: Session, name: str, changes: Sequence[ConfigChang
     if is_coordinated(topic.configs):
         # A coordinated topic may declare other values for these configs, but they have no effect.
         configs |= {key: str(value).lower() for key, value in DISKLESS_VALUES.items()}
+    # `implied_of` supplies the configs that the cluster itself has given to a diskless topic.
     loss = await _loss_by_change(session, snapshot, topic, {**implied_of(topic.configs), **configs})
     texts = [loss.text if loss else None]
     texts.append(await _earlier_deletions_text(session, snapshot, topic, configs))
@@ -190,6 +192,7 @@ async def _loss_by_change(
     """
     defaults = await read_topic_defaults(session.metadata, snapshot)
     before, after = retention_of(topic.configs, defaults), retention_of(configs, defaults)
+    # While expiration is paused, retention deletes nothing. `Limit()` is unlimited.
     old_limit, new_limit = (
         Limit() if retention[EXPIRATION_PAUSED] else retention.total
         for retention in (before, after)
@@ -203,12 +206,14 @@ async def _loss_by_change(
     grace_ms = (await _keeping(session, topic, configs)).records_keep_ms
     now_ms, total, records, restorable = SystemClock().now_ms(), 0, 0, 0
     for log in logs:
+        # If tiering ends, the records that are only in remote segments are deleted too.
         new_start = max(
             log.start_under(new_limit, now_ms), log.local_start_offset if leaves_tiering else 0
         )
         total += log.end_offset - log.start_offset
         records += new_start - log.start_offset
-        # A topic that goes on copying tiers its records before they expire.
+        # Only tiered records go to the trash. If the topic goes on copying segments, all deleted
+        # records are tiered first. Otherwise only the records that are tiered already can return.
         tiered_until = new_start if after.is_copied else min(new_start, log.tiered_until)
         restorable += max(0, tiered_until - log.start_offset)
     return Loss(
@@ -261,11 +266,16 @@ async def _earlier_deletions_text(
 ) -> str | None:
     """Returns a warning if new configs can cut short the grace period of earlier deletions.
 
-    That concerns the deleted records that have not reached the store's trash. Compaction with a
-    shorter grace period endangers all of them. Otherwise, a shorter period or the end of copying
-    endangers only the untiered ones.
+    The records at risk were deleted earlier, but have not reached the store's trash yet: they are
+    still in the topic's remote segments, or untiered on the leader. There are two cases:
+
+    - The grace period gets shorter and the topic will be compacted. All these records can be lost
+      within the new period.
+    - Otherwise, if the grace period gets shorter or the topic stops copying segments, the untiered
+      records can be lost at once.
     """
     starts = await read_starts(session, snapshot, topic.name)
+    # Other topics may share the name. `offsets` are a partition's deleted records in place.
     if not (
         with_deleted := [e for e in starts if e.where.topic_id == topic.topic_id and e.offsets]
     ):
@@ -333,6 +343,7 @@ def outline(remote: Sequence[RemoteLogSegmentMetadata], log: LogDescription | No
     if log is not None:
         start = log.log_start_offset
         rolled = [Span(e.end_offset + 1, e.size_bytes, e.max_timestamp_ms) for e in log.segments]
+        # The last span gets the untiered bytes that the listed segments do not account for.
         rest_bytes = max(0, log.local_only_bytes - sum(span.size_bytes for span in rolled))
         newest_ms = log.active_segment.max_timestamp_ms if log.active_segment else 0
         candidates += [*rolled, Span(log.log_end_offset, rest_bytes, newest_ms)]

@@ -41,9 +41,12 @@ _BELOW_LOG_START: Final = (
 async def await_arrivals(metadata: Metadata, name: str, topic_id: str | None) -> str | None:
     """Waits until the segments whose deletion has begun have reached the trash.
 
-    Returns None once they have, or a clause about those that remain if their number stops changing.
-    Deletions that begin during the wait are ignored.
+    Returns None once all have arrived. If their number stops changing, it gives up and returns a
+    clause for an error message, which says how many are missing. Deletions that begin during the
+    wait are ignored.
     """
+    # The first call passes 0, which means the present. The service answers with the time that it
+    # used, and later calls pass that time, so that they count the same deletions.
     until_ms = 0
 
     async def count() -> int:
@@ -88,14 +91,18 @@ async def restore_records(
         PreconditionError: The services refuse, or no segment has reached the trash yet.
         UnavailableError: The request makes no progress.
     """
-    metadata, trash, late = session.metadata, await read_trash(session, name), None
+    metadata, trash, in_transit = session.metadata, await read_trash(session, name), None
     all_requests = await list_requests(metadata, name, with_finished=True)
     earlier_requests = [
         e for e in all_requests if e.restore.name == new_name and topic_id in (None, e.topic_id)
     ]
     if not (rows := _choose(trash, name, topic_id, reasons)) and not earlier_requests:
-        late = await await_arrivals(metadata, name, topic_id)
+        # The segments may still be on their way to the trash. `in_transit` describes those that
+        # have not arrived by the end of the wait.
+        in_transit = await await_arrivals(metadata, name, topic_id)
         rows = _choose(await read_trash(session, name), name, topic_id, reasons)
+    # A repeated call follows the earlier request if that is still running, or if it has succeeded
+    # and left nothing more to restore.
     for each in earlier_requests:
         if not each.is_finished or (not rows and await _is_served(metadata, each.restore)):
             return (await follow(session, [each], progress))[0]
@@ -104,9 +111,13 @@ async def restore_records(
     pages = await metadata.list_trashed_topics()
     unfinished_targets = [each for page in pages for each in page.topics if each.restored_from]
     resumable_ids = (each.restored_from for each in unfinished_targets if each.name == new_name)
+    # The topic to restore from is the first of `source_ids`: the topic whose segments are in the
+    # trash, or else the source of an earlier restore into `new_name` that did not complete.
     source_ids = [row.topic_id for row in rows]
     source_ids += (each.topic_id for each in earlier_requests if not each.restore.is_served)
     source_ids += (each for each in resumable_ids if topic_id in (None, each))
+    # An unfinished restore into another topic may have taken some of the source's records. If no
+    # source was found, every topic that the caller may have meant is checked for that.
     candidate_ids = source_ids[:1] or [
         topic_id or "",
         *(str(each.where.topic_id) for each in trash.starts),
@@ -119,8 +130,9 @@ async def restore_records(
         for each in unfinished_targets
         if each.restored_from in candidate_ids and each.name != new_name
     ]
-    if not source_ids and (other_restore_warnings or late):
-        waiting = f"nothing was restored, because {name!r} has only {late}, and repeat"
+    # Without a source there is nothing to restore, and the error gives the most specific cause.
+    if not source_ids and (other_restore_warnings or in_transit):
+        waiting = f"nothing was restored, because {name!r} has only {in_transit}, and repeat"
         raise PreconditionError(other_restore_warnings[0] if other_restore_warnings else waiting)
     if not source_ids and trash.topics:
         raise RemoteResourceNotFoundError(
@@ -128,6 +140,7 @@ async def restore_records(
         )
     if not source_ids:
         raise contents.nothing_in_trash(name, topic_id)
+    # The restore is partial if `reasons` leaves some of the source's rows in the trash.
     is_partial = len(rows) < len(_choose(trash, name, source_ids[0], ()))
     partition_count = max(((row.partition or 0) + 1 for row in rows), default=0)
     restore = Restore(
@@ -159,6 +172,7 @@ async def erase_records(session: Session, chosen: Trash, *, is_by_id: bool) -> l
     requests: defaultdict[str, TrashRequest] = defaultdict(TrashRequest)
 
     def raise_kept_start(topic: str, topic_id: str, number: int, offset: int) -> Erasure:
+        """Adds a partition's new kept start to its topic's request, and returns the `erasure`."""
         request = requests[topic_id]
         request.topic, request.topic_id = topic, topic_id
         where = {"topic": topic, "topic_id": topic_id, "partition": number}
@@ -166,15 +180,19 @@ async def erase_records(session: Session, chosen: Trash, *, is_by_id: bool) -> l
         request.erasure.cluster_digest = "" if is_by_id else cluster_digest(chosen.state.cluster_id)
         return request.erasure
 
-    # This includes deleted records that are in no listing yet, because Apache Kafka tiers them later.
+    # Deleted records that are still in place are erased by raising the kept start to the log start.
+    # That also covers records that no listing shows yet, because Apache Kafka tiers them later.
     for each in chosen.starts:
         if each.recorded.kept_start_offset < (offset := each.log_start_offset):
             where = each.recorded.partition
             raise_kept_start(where.topic, where.topic_id, where.partition, offset)
+    # Segments in the store's trash are erased up to the deletion time and the offset that the
+    # operator has seen. A row without `segments` stands for records in place.
     for row in (row for row in chosen.segments if row.segments):
         number, end = row.partition or 0, (row.end_offset or 0) + 1
-        # Segments that were deleted for another reason can be copies of live offsets. The kept
-        # start must not pass those, because they get their own grace period if they are deleted.
+        # Only segments that were deleted from below the log start raise the kept start; an offset
+        # of 0 changes nothing. Other segments can be copies of live records, which must get a grace
+        # period of their own if they are deleted later.
         offset = end if row.reason in _BELOW_LOG_START else 0
         erasure = raise_kept_start(row.topic, row.topic_id, number, offset)
         erasure.deleted_until_ms = max(erasure.deleted_until_ms, row.last_deleted_ms)
@@ -187,14 +205,16 @@ async def erase_topics(
 ) -> list[DeletedTopic]:
     """Ends the grace period of deleted topics, and returns the topics that were really erased.
 
-    A topic that was restored since the listing is spared. `name` is the listing's filter.
+    `topics` come from a listing of the trash, and `name` is the name that it was filtered by. A
+    topic that was restored since that listing is not erased.
     """
     for start in range(0, len(topics), _TOPICS_A_CALL):
         times = {each.topic_id: each.deleted_ms for each in topics[start : start + _TOPICS_A_CALL]}
         await metadata.release_deleted_topics(topic_ids=list(times), deleted_ms=times)
-    spared = {str(topic.topic_id) for topic in (await metadata.snapshot()).topics}
-    spared |= {topic.topic_id for topic in await contents.read_deleted_topics(metadata, name)}
-    return [topic for topic in topics if topic.topic_id not in spared]
+    # A topic was not erased if it is live again, or still in the trash.
+    not_erased = {str(topic.topic_id) for topic in (await metadata.snapshot()).topics}
+    not_erased |= {topic.topic_id for topic in await contents.read_deleted_topics(metadata, name)}
+    return [topic for topic in topics if topic.topic_id not in not_erased]
 
 
 async def follow(
@@ -209,11 +229,16 @@ async def follow(
     """
     latest = {(each.topic_id, each.restore.name): each for each in requests}
     name = requests[0].topic if len(requests) == 1 else ""
+    # The progress bar's current stage, its count so far, and the function that advances it.
     stage, done, advance = "", 0, unobserved("", None)
 
     async def poll_unfinished() -> Mapping[object, object]:
-        """Refreshes the requests; returns, for each unfinished one, a mark of its progress."""
+        """Refreshes `latest`, and returns a value for each unfinished request.
+
+        The value changes whenever the request makes progress.
+        """
         nonlocal stage, done, advance
+        # This makes the storage service look for requests at once, instead of in a few seconds.
         await session.storage.check_trash_requests()
         listed = await list_requests(session.metadata, name, with_finished=True)
         found = {(each.topic_id, each.restore.name): each for each in listed}
@@ -228,10 +253,11 @@ async def follow(
                 stage, done, advance = each.stage, 0, progress(each.stage, None)
             advance(each.done - done)
             done = each.done
-        # A working service raises the revision, but so does one that fails repeatedly. After an
-        # error, only a new stage or count is therefore progress.
+        # A higher revision normally shows progress. But each failed attempt raises the revision
+        # too, so after an error only a new stage or count shows progress.
         return {key: (e.stage, e.done) if e.error else e.revision for key, e in unfinished.items()}
 
+    # The polling ends when no request is unfinished, or returns the requests that have stalled.
     if requests and bool(await while_it_changes(poll_unfinished)):
         causes = (each.error for each in latest.values() if each.error and not each.is_finished)
         raise UnavailableError(
@@ -252,6 +278,7 @@ async def _submit(session: Session, requests: Sequence[TrashRequest]) -> list[Tr
 async def _is_served(metadata: Metadata, restore: Restore) -> bool:
     """Whether a restore has got its new topic served, and that topic still exists."""
     if restore.target.kafka_cluster_id:
+        # A restored topic of Apache Kafka is on no broker, and exists only as remote segments.
         partitions = await metadata.remote_partitions(restore.name)
         ids = [where.topic_id for where, has_segments in partitions.items() if has_segments]
     else:
@@ -270,8 +297,9 @@ def _choose(
     """
     rows = [row for row in trash.segments if topic_id in (None, row.topic_id)]
     rows = [row for row in rows if not reasons or row.reason in reasons]
+    # Rows that another cluster deleted count only if `topic_id` names their topic.
     ids = sorted({row.topic_id for row in rows if row.is_own or topic_id})
-    if ids[1:] or (rows and not ids):
+    if ids[1:] or (rows and not ids):  # Several topics match, or only another cluster's.
         choices = ", ".join(sorted({row.topic_id for row in rows}))
         whose = "several topics" if ids else "another cluster's or an earlier database's topic"
         raise InvalidRequestError(

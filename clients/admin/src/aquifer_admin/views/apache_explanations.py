@@ -2,7 +2,10 @@
 
 Each `Explanation` answers one question about a range of offsets: why they are `STILL_LOCAL`, why
 their remote segment is `NOT_DELETED`, or whether they are `UNREADABLE`. It has a reason, which is
-the name of a `WhyReason`, and a text. `facts` holds what is known of the partition. The topic's
+the name of a `WhyReason`, and a text.
+
+`facts` holds what is known of the partition. `facts.offsets` has the leader's offsets and sizes,
+and `facts.log.reported` is the last report of the leader's plugin, if there is one. The topic's
 settings are known only with `--bootstrap`.
 """
 
@@ -108,8 +111,8 @@ async def explain_log(
 ) -> list[Explanation]:
     """Explains one remote segment, one offset, or by default the partition as a whole.
 
-    The default covers each part of the local log, some unfinished remote segments, the oldest
-    finished one, and whether the log start can be read if it is remote.
+    The default covers each part of the local log, some unfinished remote segments, and the oldest
+    finished segment. If the log start is only remote, it also tests whether that can be read.
     """
     why_unknown = topic.why_segments_unknown
     if why_unknown and segment_id is not None:
@@ -128,16 +131,15 @@ async def explain_log(
                 f"metadata has no segment {segment_id} of {topic.name}-{log.where.partition}",
                 reason=ErrorReason.SEGMENT_NOT_FOUND,
             )
-        offset = min(
-            max(to_explain[0].start_offset, offsets.log_start_offset), to_explain[0].end_offset
-        )
+        # The segment is represented by its first offset in the log, or else by its last offset.
+        chosen = to_explain[0]
+        offset = min(max(chosen.start_offset, offsets.log_start_offset), chosen.end_offset)
     elif offset is not None:
         to_explain = facts.holding(offset)
     else:
-        to_explain = [segment for segment in segments if segment.state != FINISHED][
-            :_MAX_UNFINISHED
-        ]
-        to_explain += [segment for segment in segments if segment.state == FINISHED][:1]
+        unfinished = [segment for segment in segments if segment.state != FINISHED]
+        finished = [segment for segment in segments if segment.state == FINISHED]
+        to_explain = unfinished[:_MAX_UNFINISHED] + finished[:1]
     remote = [_about(segment, _not_deleted(facts, segment)) for segment in to_explain]
     if log.offsets is None:
         text = "no broker reports that it leads the partition; see `aquifer status`"
@@ -149,11 +151,9 @@ async def explain_log(
     ]
     if offset is None and offsets.log_start_offset < offsets.local_log_start_offset:
         offset = offsets.log_start_offset
-    return [
-        *local,
-        *remote,
-        *([] if offset is None else [await _readability(session, facts, offset)]),
-    ]
+    if offset is None:
+        return [*local, *remote]
+    return [*local, *remote, await _readability(session, facts, offset)]
 
 
 def _about(segment: RemoteLogSegmentMetadata, answer: Explanation) -> Explanation:
@@ -177,13 +177,9 @@ def _still_local(facts: _Evidence) -> Iterator[Explanation]:
         yield from _copied_but_local(facts, range(start, first_uncopied))
     active_start = max(first_uncopied, log.active_offset)
     if first_uncopied < active_start:
-        task = kafka_pb2.KAFKA_TASK_COPY
-        yield facts.answer(
-            "STILL_LOCAL",
-            *_why_not_copied(facts, first_uncopied),
-            range(first_uncopied, active_start),
-            task,
-        )
+        reason, text = _why_not_copied(facts, first_uncopied)
+        rolled = range(first_uncopied, active_start)
+        yield facts.answer("STILL_LOCAL", reason, text, rolled, kafka_pb2.KAFKA_TASK_COPY)
     reason, text = "ACTIVE_SEGMENT", "it is the active segment; only rolled segments are copied"
     if facts.log.reported is None:
         reason = "SEGMENTS_UNKNOWN"
@@ -213,18 +209,22 @@ def _copied_but_local(facts: _Evidence, offsets: range) -> Iterator[Explanation]
         yield facts.answer("STILL_LOCAL", reason, text, offsets)
         return
     limit, local_bytes = facts.topic.settings.local, facts.log.sizes.get(facts.log.leader, 0)
+    # The remote copies stand in for the local segments, whose sizes and ages are not known here.
     copies = [segment for segment in facts.retained if segment.end_offset >= offsets.start]
     oldest_kept = first_kept(copies, limit, local_bytes, facts.now_ms)
-    due_count = max(0, oldest_kept.start_offset - offsets.start) if oldest_kept else len(offsets)
-    if offsets[:due_count]:
+    expired_count = len(offsets)
+    if oldest_kept:
+        expired_count = max(0, oldest_kept.start_offset - offsets.start)
+    expired, kept = offsets[:expired_count], offsets[expired_count:]
+    if expired:
         text = "it is past local retention; the broker's next check deletes it (log.retention.check.interval.ms)"
-        yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_DUE", text, offsets[:due_count])
-    if oldest_kept and offsets[due_count:]:
+        yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_DUE", text, expired)
+    if oldest_kept and kept:
         text = (
             f"it is remote, and local retention is {limit.text}. That stops at the segment at "
             f"offset {oldest_kept.start_offset}: {facts.age(oldest_kept)}"
         )
-        yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_NOT_REACHED", text, offsets[due_count:])
+        yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_NOT_REACHED", text, kept)
 
 
 def _why_not_copied(facts: _Evidence, offset: int) -> tuple[str, str]:
@@ -240,7 +240,7 @@ def _why_not_copied(facts: _Evidence, offset: int) -> tuple[str, str]:
     if reported and reported.state.loading_ms:
         text = "the plugin is still loading the partition's segment metadata"
         return "METADATA_UNREACHABLE", text
-    # A former leader may have left an unfinished copy.
+    # Only the current leader's unfinished copy is in progress. A former leader's is abandoned.
     if any(s.state == _COPYING and s.broker_id == facts.log.leader for s in facts.holding(offset)):
         return "COPYING", f"the first of {backlog} is being uploaded"
     if log.last_stable_offset < log.active_offset:
@@ -273,7 +273,8 @@ def _why_waiting(facts: _Evidence, backlog: str) -> tuple[str, str]:
 
 def _not_deleted(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
     """Explains why a remote segment still exists: retention keeps it, or its deletion is pending."""
-    offsets, task = range(segment.start_offset, segment.end_offset + 1), 0
+    offsets = range(segment.start_offset, segment.end_offset + 1)
+    task = 0  # The Kafka task whose failures the answer mentions; 0 for none.
     if found := _why_kept(facts, segment):
         reason, text = found
     elif facts.log.offsets is None:
@@ -281,9 +282,10 @@ def _not_deleted(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> Explana
     else:
         reason = "DELETION_DUE" if segment.state == FINISHED else "DELETION_PENDING"
         text, task = "the next run of Kafka's expiration task deletes it.", _EXPIRATION
+        has_gap = facts.offsets.gap_end_offset != 0
         if facts.failure(task):
             reason, text = "DELETION_FAILING", "it is due, but Kafka's expiration task fails."
-        elif facts.offsets.gap_end_offset and facts.offsets.gap_start_offset <= offsets.start:
+        elif has_gap and facts.offsets.gap_start_offset <= offsets.start:
             reason = "EXPIRATION_FAILING"
             text = "retention stops at earlier offsets that are in no segment; see `aquifer status`"
     return facts.answer("NOT_DELETED", reason, text, offsets, task)
@@ -291,14 +293,15 @@ def _not_deleted(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> Explana
 
 def _why_kept(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> tuple[str, str] | None:
     """Returns the reason and the text for keeping a remote segment, or None if its deletion is due."""
+    # `is_left` means that Kafka has stopped tiering the topic, and left its segments behind.
     if facts.topic.is_left or not facts.topic.is_tiered:
         return "PARTITION_DELETION", "Kafka no longer tiers the topic; see `aquifer status`"
     if segment.state == _COPYING:
         text = "its copy has not finished. If its broker has given up, it expires like any segment"
         return "COPY_NOT_FINISHED", text
     if segment.state != FINISHED or segment.end_offset < facts.offsets.log_start_offset:
-        return None
-    if segment not in facts.retained:
+        return None  # Its deletion has begun, or it lies below the log start.
+    if segment not in facts.retained:  # The only cause left is that it is outside the lineage.
         text = (
             "an election has given up some of its records, and it stays until the log start has "
             "passed its leader epoch"
@@ -330,7 +333,7 @@ def _why_retained(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> tuple[
 async def _readability(session: Session, facts: _Evidence, offset: int) -> Explanation:
     """Explains where an offset is read from, or why it cannot be read.
 
-    UNREADABLE names the question, not the verdict.
+    The question is always `UNREADABLE`, also for a readable offset. The reason gives the verdict.
     """
     log, just_offset = facts.offsets, range(offset, offset + 1)
     holding_segments = [segment for segment in facts.holding(offset) if segment.state == FINISHED]
@@ -349,12 +352,9 @@ async def _readability(session: Session, facts: _Evidence, offset: int) -> Expla
         reason = "NO_SEGMENT"
         text = "the metadata service has no finished segment with it; see `aquifer status`"
     else:
-        found = facts.answer(
-            "UNREADABLE",
-            *await _test_read(session, facts, holding_segments[-1], offset),
-            just_offset,
-        )
-        return _about(holding_segments[-1], found)
+        tested = holding_segments[-1]
+        reason, text = await _test_read(session, facts, tested, offset)
+        return _about(tested, facts.answer("UNREADABLE", reason, text, just_offset))
     return facts.answer("UNREADABLE", reason, text, just_offset)
 
 
@@ -363,9 +363,11 @@ async def _test_read(
 ) -> tuple[str, str]:
     """Reads `offset` from a remote segment, and returns the reason and the text for the result.
 
-    Even if that read succeeds, a read failure that the broker reports for the segment counts.
+    If the broker reports that it cannot read the segment, the segment counts as unreadable even if
+    the test read succeeds.
     """
     failure, manifest = facts.failure(kafka_pb2.KAFKA_TASK_READ), None
+    # This text remains only if the segment has no manifest because another plugin wrote it.
     text = "the previous storage plugin serves it, so no read was tried"
     try:
         if manifest := await find_manifest(session, segment):

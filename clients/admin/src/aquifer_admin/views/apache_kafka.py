@@ -112,7 +112,8 @@ class ApacheView:
         """Returns a partition's disk usage by broker; empty if the leader's offsets are unknown.
 
         Only the leader's entry has offsets. If the leader's plugin has not reported the log, the
-        whole local log counts as untiered.
+        whole local log counts as untiered. The highest remote offset is then -1 too, unless the
+        metadata service does not keep the topic's segments, so that only Kafka knows that offset.
         """
         log = self._logs[where]
         if (offsets := log.offsets) is None:
@@ -166,11 +167,11 @@ def _state(topic: ApacheTopic, log: ApacheLog) -> ManagedPartition:
         copy_lag_segments=offsets.copy_lag_segments,
         copy_lag_ms=offsets.copy_lag_ms,
     )
-    unknown_fields = [
-        *_ONLY_MANAGERS,
-        *(() if log.reported else _LAG),
-        *(() if log.offsets else _OFFSETS),
-    ]
+    unknown_fields: list[str] = list(_ONLY_MANAGERS)
+    if not log.reported:
+        unknown_fields += _LAG
+    if not log.offsets:
+        unknown_fields += _OFFSETS
     if log.leader < 0:
         unknown_fields.append("leader_broker_id")
     if topic.settings is None:

@@ -168,7 +168,9 @@ class _NodeGroups:
             for group_id, result in found.items()
             if not isinstance(result, MeasuredGroup | RemoteResourceNotFoundError)
         }
-        return found | await self._read_from_metadata(refusals, choose) if refusals else found
+        if not refusals:
+            return found
+        return found | await self._read_from_metadata(refusals, choose)
 
     async def _read_from_metadata(
         self, refusals: Mapping[str, AquiferError], choose: Choice
@@ -183,24 +185,24 @@ class _NodeGroups:
             group_positions(self._session.metadata, group_id, topic_names) for group_id in refusals
         )
         groups = list(map(_group_from_positions, refusals, positions_per_group, strict=True))
-        # A group with offsets exists. For one without, only the list of groups tells.
+        # A group with offsets certainly exists. The list of all groups is read only if some group
+        # has no offsets.
         existing_ids = refusals.keys() if all(positions_per_group) else set(await self.ids())
         measured_partitions = set(choose(groups))
         logs = await self._describe_leader_logs(measured_partitions)
-        return {
-            group.group_id: MeasuredGroup(
-                group=group,
-                lags=[
-                    _lag(position, logs.get(key))
-                    for position in positions
-                    if (key := (position.topic, position.partition)) in measured_partitions
-                ],
-                refusal=refusals[group.group_id],
-            )
-            if group.group_id in existing_ids
-            else no_such_group(group.group_id)
-            for group, positions in zip(groups, positions_per_group, strict=True)
-        }
+        results: Results[str, MeasuredGroup] = {}
+        for group, positions in zip(groups, positions_per_group, strict=True):
+            group_id = group.group_id
+            if group_id not in existing_ids:
+                results[group_id] = no_such_group(group_id)
+                continue
+            lags = [
+                _lag(position, logs.get((position.topic, position.partition)))
+                for position in positions
+                if (position.topic, position.partition) in measured_partitions
+            ]
+            results[group_id] = MeasuredGroup(group=group, lags=lags, refusal=refusals[group_id])
+        return results
 
     async def _describe_leader_logs(
         self, keys: set[PartitionKey]

@@ -104,6 +104,7 @@ async def find_sources(
         for topic in view.snapshot.topics
         if topic.name == name
     ]
+    # By topic id, why the metadata service cannot list the topic's segments; None if it can.
     why_unknown = {str(topic.topic_id): view.why_segments_unknown(topic) for topic, view in topics}
     not_in_metadata = [
         where
@@ -113,11 +114,11 @@ async def find_sources(
     ]
     partitions = await locate_partitions(session, name, partition, topic_id, also=not_in_metadata)
     topic_ids = sorted({str(where.topic_id) for where in partitions})
-    # No cluster lists these topics, but the metadata service may still have their segments.
+    # A located topic may be in no cluster's view. Its segments are unknown too, unless the metadata
+    # service has a record of its partitions.
     if unlisted_ids := set(topic_ids) - why_unknown.keys():
-        unlisted_ids -= {
-            str(where.topic_id) for where in await session.metadata.remote_partitions(name)
-        }
+        recorded = await session.metadata.remote_partitions(name)
+        unlisted_ids -= {str(where.topic_id) for where in recorded}
         text = (
             f"the metadata service has no record of topic {name}, as when Apache Kafka keeps the "
             "segment metadata itself"
@@ -146,7 +147,7 @@ async def find_segments(
     sources = SegmentSources(name="", partitions=(), unknown={})
     if name is not None:
         sources = await find_sources(session, name, partition)
-    if not sources.unknown:
+    if not sources.unknown:  # The metadata service keeps all the segments.
         return [await find_segment(session, key, name, partition) for key in segment_ids], sources
     listed = {str(segment.segment_id.id): segment for segment in await sources.segments(session)}
     if missing := [key for key in segment_ids if key not in listed]:

@@ -70,21 +70,20 @@ async def read_coordinated_wal(session: Session) -> CoordinatedWal:
         if (number := file.id.epoch) not in epochs:
             epochs[number] = Epoch(number=number, unpinned_reason=_unpinned_reason(shards, number))
         epochs[number].files.append(file)
-    sorted_numbers = list(epochs)
+    sorted_numbers = list(epochs)  # The files came sorted by epoch.
     pins = []
     for pin in await read_pins(session):
         # A pin names inclusive spans of epochs, of which only some may have files.
-        pinned_numbers = {
-            number
-            for span in pin.epochs
-            for number in sorted_numbers[
-                bisect_left(sorted_numbers, span.first) : bisect_right(sorted_numbers, span.last)
-            ]
-        }
+        pinned_numbers: set[int] = set()
+        for span in pin.epochs:
+            start = bisect_left(sorted_numbers, span.first)
+            end = bisect_right(sorted_numbers, span.last)
+            pinned_numbers.update(sorted_numbers[start:end])
         where = pin.topic_id_partition
         for number in pinned_numbers:
             epochs[number].pinned_by.append(f"{where.topic or where.topic_id}-{where.partition}")
-        pins.append(pin_from_pb(pin, sum(len(epochs[number].files) for number in pinned_numbers)))
+        file_count = sum(len(epochs[number].files) for number in pinned_numbers)
+        pins.append(pin_from_pb(pin, file_count))
     return CoordinatedWal(epochs=list(epochs.values()), pins=pins)
 
 
@@ -98,8 +97,8 @@ async def _stored_files(session: Session, cluster_id: str) -> list[WalFile]:
 def _unpinned_reason(shards: Shards, wal_epoch: int) -> str:
     """Returns why an epoch that no partition pins is still stored.
 
-    It is deletable once every shard's floor has reached it, which takes a coordinator for each
-    shard.
+    The epoch is deletable once every shard's floor has reached it. A shard's floor rises only while
+    a coordinator owns the shard.
     """
     behind = [shard for shard in shards.shards if shard.floor < wal_epoch]
     if not behind:

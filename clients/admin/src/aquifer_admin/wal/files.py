@@ -63,6 +63,7 @@ async def scrub_wal(
     needed_at_start = await list_needed_files(session, partitions)
 
     async def check(file: WalFileId) -> None:
+        """Records a problem for each partition that needs `file` and is not intact in it."""
         needed_by = needed_at_start.get(file, set()) | referenced.get(file, set())
         problem, intact = "corrupt", set()
         try:

@@ -71,6 +71,7 @@ async def read_inventory(session: Session, limit: int) -> Inventory:
         floor=catalog.floor,
         suspended=catalog.suspended,
     )
+    # Both sequences have (file, diskless mode, names of the pinning partitions), oldest first.
     leader_based_files = (
         (file, "leader", [f"{where.topic}-{where.partition}" for where in file.partitions])
         for file in await recorded_files(session, limit)
@@ -78,10 +79,8 @@ async def read_inventory(session: Session, limit: int) -> Inventory:
     coordinated_files = (
         (file, "coordinator", epoch.pinned_by) for epoch in epochs for file in epoch.files
     )
-    oldest = islice(
-        merge(leader_based_files, coordinated_files, key=lambda pair: pair[0].id.epoch),
-        limit or None,
-    )
+    by_epoch = merge(leader_based_files, coordinated_files, key=lambda entry: entry[0].id.epoch)
+    oldest = islice(by_epoch, limit or None)
     files = [
         ListedFile(
             file=str(file.id),

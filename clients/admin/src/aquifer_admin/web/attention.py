@@ -12,15 +12,16 @@ from aquifer_admin.services.peer import Role
 def findings(services: Sequence[ServiceState], health: Health | None) -> list[Finding]:
     """Returns the overview's findings, errors first.
 
-    It merges findings about `services`, the latest probes, into those of `health`. `health` is
-    older, because an outage delays it, so its own probes' results are dropped. A check that failed
-    because its service is down, or unused, is left out too.
+    `services` has the latest probes of the services. `health` has the findings of a full health
+    check, and is older, because an outage delays that check. So `services` decides which services
+    are down, together with the roster, and the other `SERVICE_DOWN` findings of `health` are
+    dropped. A check that failed because its service is down or unused is dropped too.
     """
     if health is None:
         return errors_first(list(service_findings(services)))
-    fully_serving_roles = {service.role for service in services} - {
-        service.role for service in services if not service.is_serving
-    }
+    probed_roles = {service.role for service in services}
+    failing_roles = {service.role for service in services if not service.is_serving}
+    fully_serving_roles = probed_roles - failing_roles
     expected_failures = {
         (FindingCode.CHECK_FAILED.value, role.value)
         for role in Role

@@ -72,17 +72,19 @@ def bar_of(partition: PartitionExtents, positions: Sequence[GroupOffset]) -> Bar
         if extent and extent.next_offset > extent.start_offset and extent.size_bytes != 0
     }
     edges = sorted({edge for pair in ranges.values() for edge in pair})
-    stretches = [
-        Stretch(
-            start_offset=low,
-            end_offset=high,
-            places=places,
-            left=round(percent(low), 2),
-            width=round(percent(high) - percent(low), 2),
-        )
-        for low, high in pairwise(edges)
-        if (places := tuple(name for name, (first, last) in ranges.items() if first <= low < last))
-    ]
+    stretches = []
+    for low, high in pairwise(edges):
+        places = tuple(place for place, (first, stop) in ranges.items() if first <= low < stop)
+        if places:
+            stretches.append(
+                Stretch(
+                    start_offset=low,
+                    end_offset=high,
+                    places=places,
+                    left=round(percent(low), 2),
+                    width=round(percent(high) - percent(low), 2),
+                )
+            )
     groups = [
         Marker(
             position=position,

@@ -75,13 +75,14 @@ async def read_rows(groups: Groups, ids: Sequence[str]) -> list[GroupRow]:
     A group that was deleted since it was listed is left out.
     """
     results = await groups.read(ids, _of_smallest_groups) if ids else {}
-    return [
-        _row(result, result.group.partitions)
-        if isinstance(result, MeasuredGroup)
-        else GroupRow(group_id=group_id, error=result)
-        for group_id in ids
-        if not isinstance(result := results[group_id], RemoteResourceNotFoundError)
-    ]
+    rows = []
+    for group_id in ids:
+        result = results[group_id]
+        if isinstance(result, MeasuredGroup):
+            rows.append(_row(result, result.group.partitions))
+        elif not isinstance(result, RemoteResourceNotFoundError):
+            rows.append(GroupRow(group_id=group_id, error=result))
+    return rows
 
 
 async def read_detail(groups: Groups, group_id: str, search: str, number: int) -> GroupDetail:
@@ -96,9 +97,10 @@ async def read_detail(groups: Groups, group_id: str, search: str, number: int) -
 
     def matching(group: Group) -> list[PartitionKey]:
         wanted = search.casefold()
-        return [key for key in group.partitions if wanted in key[0].casefold()]
+        return [(topic, index) for topic, index in group.partitions if wanted in topic.casefold()]
 
     def choose(found: Sequence[Group]) -> Sequence[PartitionKey]:
+        """Returns the partitions to measure: all that match, or the page's if they are too many."""
         keys = [key for group in found for key in matching(group)]
         fits = len(keys) <= CONSOLE_LAG_PARTITIONS.most
         return keys if fits else numbered_page(keys, _PARTITIONS_PER_PAGE, number).rows
@@ -110,7 +112,8 @@ async def read_detail(groups: Groups, group_id: str, search: str, number: int) -
     if not summary.is_too_large:
         keys.sort(key=lambda key: -(lags[key].lag or 0))
     page = numbered_page(keys, _PARTITIONS_PER_PAGE, number)
-    shown, holders = set(page.rows), defaultdict(list)
+    shown = set(page.rows)
+    holders = defaultdict(list)  # The members that each shown partition is assigned to.
     for member in measured.group.members or ():
         for key in shown.intersection(member.partitions):
             holders[key].append(member)

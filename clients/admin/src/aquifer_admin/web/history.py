@@ -45,18 +45,20 @@ class TrafficHistory:
 
         Older periods are forgotten. There are no points if no broker has reported.
         """
-        if not (period_ms := max((traffic.period_ms for traffic in brokers.values()), default=0)):
+        period_ms = max((traffic.period_ms for traffic in brokers.values()), default=0)
+        if not period_ms:
             return []
         for broker_id, traffic in brokers.items():
             self._since_ms = min(self._since_ms or now_ms, traffic.since_ms)
             for period in traffic.periods:
-                # A copy, because a part of a message keeps the whole in memory.
-                kept = self._periods[period.start_ms][broker_id, traffic.since_ms] = TrafficPeriod()
-                kept.CopyFrom(period)
+                # A copy is stored, because a nested protobuf message keeps its parent in memory.
+                copy = TrafficPeriod()
+                copy.CopyFrom(period)
+                self._periods[period.start_ms][broker_id, traffic.since_ms] = copy
         shown_from_ms = max(self._since_ms or now_ms, now_ms - HOUR_MS)
-        period_starts = range(
-            shown_from_ms - shown_from_ms % period_ms, now_ms - _SHORTEST_MS, period_ms
-        )
+        first_start_ms = shown_from_ms - shown_from_ms % period_ms
+        # A period that has only just begun has no rate yet, and is left out.
+        period_starts = range(first_start_ms, now_ms - _SHORTEST_MS, period_ms)
         for start_ms in self._periods.keys() - set(period_starts):
             del self._periods[start_ms]
         # The first and the last point cover only the part of their period that was counted.
@@ -95,14 +97,11 @@ def _quantiles_ms(
         counts.update(histogram)
     durations_us = sorted(counts)
     cumulative_counts = list(accumulate(map(counts.__getitem__, durations_us)))
-    return [
-        next(
-            (
-                duration_us / 1000
-                for duration_us, count in zip(durations_us, cumulative_counts, strict=True)
-                if count >= share * cumulative_counts[-1]
-            ),
-            None,
-        )
-        for share in shares
-    ]
+
+    def quantile_ms(share: float) -> float | None:
+        for duration_us, count in zip(durations_us, cumulative_counts, strict=True):
+            if count >= share * cumulative_counts[-1]:  # The last cumulative count is the total.
+                return duration_us / 1000
+        return None
+
+    return [quantile_ms(share) for share in shares]

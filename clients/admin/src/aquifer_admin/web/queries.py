@@ -87,21 +87,23 @@ class Queries(AbstractAsyncContextManager["Queries"]):
 
     An async context manager. No query raises: a failure is the `error` of its reading.
 
-    A stale result is withheld if it says that something works, or how far a group has come. Sizes
-    and lists stay, with their age.
+    A stale result would mislead if it says that a service works, or how far a group has read. Those
+    queries return `current`, which withholds it. Stale sizes and lists are returned with their age.
     """
 
     def __init__(self, session: Session, prices: Prices) -> None:
         self._session = session
         self._prices = prices
-        # Apart, so that browsing many topics does not push out the costly readings.
+        # Separate caches, so that browsing many topics does not evict the costly cluster readings.
         self._of_cluster = Readings()
         self._of_topics = Readings()
         self._of_groups = Readings()
         self._traffic = TrafficMeter()
         self._history = TrafficHistory()
+        # The cluster's number of partitions, and whether it has broker nodes, as last read.
         self._partitions = 0
         self._has_nodes = False
+        # The last known state if the cluster is a read replica, and the loop time of that reading.
         self._read_replica: ReadReplicaState | None = None
         self._read_replica_at_s = 0.0
 
@@ -117,8 +119,8 @@ class Queries(AbstractAsyncContextManager["Queries"]):
     async def _services(self) -> list[ServiceState]:
         """Probes every replica of every service.
 
-        If a service has both serving and failed replicas, the metadata service's roster of
-        processes is asked, and the replicas that were stopped on purpose are left out.
+        If a service has both serving and failed replicas, the failed ones may have been stopped on
+        purpose. The metadata service's roster tells which were, and those are left out.
         """
         session = await self._session.by_address()
         peers = [peer for role in Role for peer in session.replicas(role)]
@@ -139,6 +141,7 @@ class Queries(AbstractAsyncContextManager["Queries"]):
         """
         reading = await self.services()
         services = reading.value or []
+        # A read replica needs only the metadata service, and Apache Kafka alone needs no manager.
         if await self.read_replica():
             services = [service for service in services if service.role is Role.METADATA]
         elif not self._has_nodes:
@@ -151,7 +154,11 @@ class Queries(AbstractAsyncContextManager["Queries"]):
         )
 
     async def coordinator_outage(self, cluster: ClusterView, shards: set[int]) -> list[Finding]:
-        """Lists the errors of the batch coordinators of some shards, as far as they are known by now."""
+        """Lists the error findings about the batch coordinators of `shards`.
+
+        The list is empty while the coordinators' status is unknown. A check that could not run is
+        not counted as an outage.
+        """
 
         async def read() -> CoordinatorStatus:
             watch = await ServiceWatch.begin(self._session)
@@ -171,9 +178,10 @@ class Queries(AbstractAsyncContextManager["Queries"]):
         """
 
         async def read() -> list[ReadReplicaState]:
-            return list(filter(None, [await read_replica_state(self._session.metadata)]))
+            # A list of one state or none, because a reading whose value is None counts as pending.
+            found = await read_replica_state(self._session.metadata)
+            return [found] if found else []
 
-        # `read` returns a list, because a reading whose value is None counts as pending.
         # A cluster never stops being a replica, so its last state outlasts an outage.
         reading = await self._of_cluster.read("replica", read, SLOW_S)
         now_s = asyncio.get_running_loop().time()
@@ -182,7 +190,8 @@ class Queries(AbstractAsyncContextManager["Queries"]):
             self._read_replica_at_s = now_s - reading.age_ms / 1000
         if (state := self._read_replica) is None:
             return None
-        return replace(state, age_ms=state.age_ms + round(1000 * (now_s - self._read_replica_at_s)))
+        since_reading_ms = round(1000 * (now_s - self._read_replica_at_s))
+        return replace(state, age_ms=state.age_ms + since_reading_ms)
 
     async def brokers(self) -> Reading[Brokers]:
         return (await self._read_of_cluster("brokers", self._brokers)).current
@@ -329,15 +338,14 @@ def _usage(extents: Extents, prices: Prices, meter: TrafficMeter, history: Traff
     }
     now_ms = SystemClock().now_ms()
     traffic = meter.measure(extents.topics, now_ms, report_ages_ms)
+    remote_sizes = [topic.remote_bytes for topic in extents.topics]
     return Usage(
         extents=extents,
         traffic=traffic,
         plots=plots_of(history.add(extents.traffic, now_ms)),
         costs=estimate_costs(extents, prices, measured=traffic.topics),
         partitions=sum(len(topic.partitions) for topic in extents.topics),
-        remote_bytes=None
-        if has_unknown_segments
-        else total([topic.remote_bytes for topic in extents.topics]),
+        remote_bytes=None if has_unknown_segments else total(remote_sizes),
         wal_bytes=total([topic.wal_bytes for topic in extents.topics]),
         disk_bytes=total([topic.disk_bytes for topic in extents.topics]),
     )

@@ -87,11 +87,11 @@ class Readings:
     async def read[T](
         self, key: Hashable, query: Callable[[], Awaitable[T]], wait_s: float = WAIT_S
     ) -> Reading[T]:
-        """Returns the newest result of `query` that can be had within `wait_s` of the query's start.
+        """Returns the cached result of `query`, and refreshes it if it is not recent.
 
-        It starts the query unless that is running or the last result is recent, and waits only if
-        the last run was quick. Otherwise it returns the last result, if any, marked as pending. The
-        query outlives the page that started it.
+        The refresh runs in the background, and outlives the page that started it. If the query was
+        quick the last time, this waits for the refresh, until `wait_s` after its start. If the
+        refresh is still running, the last result is returned, marked as pending.
         """
         now = asyncio.get_running_loop().time
         entry = self._entry(key)
@@ -100,15 +100,18 @@ class Readings:
         if entry.running is None and (entry.last is None or now() - entry.ended_s >= reuse_for_s):
             entry.started_s = now()
             entry.running = self._tasks.start(self._run(entry, query))
+        # If the last result is outdated, even a slower query is worth waiting for.
         worth_waiting_s = _SLOW_IF_OUTDATED_S if now() - entry.ended_s > OUTDATED_S else SLOW_S
         if entry.running is not None and entry.took_s <= worth_waiting_s:
             await asyncio.wait([entry.running], timeout=max(0, entry.started_s + wait_s - now()))
         if entry.last is None:
             return Reading(is_pending=True)
         age_s, is_pending = now() - entry.ended_s, entry.running is not None
-        # The last result is stale if its refresh is overdue, or if it is old even for its query.
+        # While a refresh runs, the last result is stale if the refresh takes too long, or if the
+        # result is too old. Both limits are higher for a query that is usually slow.
         is_overdue = now() - entry.started_s >= max(_OVERDUE_S, _REST_FACTOR * entry.took_s)
-        is_stale = is_pending and (is_overdue or age_s > OUTDATED_S + 2 * entry.took_s)
+        is_too_old = age_s > OUTDATED_S + 2 * entry.took_s
+        is_stale = is_pending and (is_overdue or is_too_old)
         return replace(
             entry.last, age_ms=round(age_s * 1000), is_pending=is_pending, is_stale=is_stale
         )

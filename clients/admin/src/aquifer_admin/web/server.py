@@ -50,7 +50,7 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
     """
     _check_exposure(settings, has_sign_in=session.options.token_file is not None)
     tls = https_context(*settings.https) if settings.https else None
-    # Opened now, so that a bad TLS file fails the start and not each page.
+    # This opens the metadata channel, so that a bad TLS file fails the start and not each page.
     metadata, token_file = session.metadata, session.options.token_file
     async with AsyncExitStack() as stack:
         collector = None
@@ -76,9 +76,10 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
             )
             stack.callback(server.close)
         address = replace(settings.listen, port=sockets[0].getsockname()[1])
-        # On a large cluster the first visitor would otherwise wait for every query.
+        # This fills the cache, or on a large cluster the first visitor would wait for every query.
         warming = asyncio.create_task(overview.read(site.queries))
         stack.callback(warming.cancel)
+        # If metrics are exported, they include the console's load and the overview's findings.
         if isinstance(get_meter_provider(), MeterProvider):
             await stack.enter_async_context(LoadMeter("console"))
             gauge = FindingsGauge()
@@ -149,7 +150,8 @@ def _admit(runner: web.AppRunner) -> web.RequestHandler:
     """
     assert runner.server is not None
     connected = [each for each in runner.server.connections if each.transport is not None]
-    for oldest in connected[: max(0, len(connected) + 1 - CONSOLE_CONNECTIONS.most)]:
+    excess = max(0, len(connected) + 1 - CONSOLE_CONNECTIONS.most)  # Counts the new connection.
+    for oldest in connected[:excess]:
         oldest.force_close()
     return runner.server()
 
@@ -179,8 +181,11 @@ def _server_log() -> logging.Logger:
 
     Their errors quote headers, and so could quote a token.
     """
+
+    def is_logged(record: logging.LogRecord) -> bool:
+        _, error, _ = record.exc_info or (None, None, None)
+        return not isinstance(error, HttpProcessingError)
+
     log = logging.getLogger(f"{__name__}.http")
-    log.filters = [
-        lambda record: not isinstance((record.exc_info or (0, 0))[1], HttpProcessingError)
-    ]
+    log.filters = [is_logged]
     return log

@@ -32,9 +32,12 @@ async def require_token(request: web.Request, handler: Handler) -> web.StreamRes
     scheme, _, header_token = request.headers.get("Authorization", "").partition(" ")
     cookie = request.cookies.get(_cookie_name(request), "")
     token = header_token.strip() if scheme.lower() == "bearer" else visitors.token_of(cookie)
-    if token and (problem := await _why_refused(visitors, token)) is None:
-        return await handler(request)
-    return _sign_in_form(request, str(request.rel_url), problem if token else None)
+    if not token:
+        return _sign_in_form(request, str(request.rel_url), None)
+    problem = await _why_refused(visitors, token)
+    if problem is not None:
+        return _sign_in_form(request, str(request.rel_url), problem)
+    return await handler(request)
 
 
 @routes.get("/sign-in")

@@ -58,6 +58,11 @@ def render(
     )
     is_waiting = is_outdated or is_measuring or any(reading.is_missing for reading in readings)
     is_live = "live" in request.query
+    refresh_s: int | None = None
+    if is_waiting:
+        refresh_s = _PENDING_REFRESH_S
+    elif is_live:
+        refresh_s = _LIVE_REFRESH_S
 
     def changed(**parameters: object) -> str:
         """A link to this page with other parameters; None removes one."""
@@ -73,7 +78,7 @@ def render(
         is_outdated=is_outdated,
         is_measuring=is_measuring,
         is_live=is_live,
-        refresh_s=_PENDING_REFRESH_S if is_waiting else _LIVE_REFRESH_S if is_live else None,
+        refresh_s=refresh_s,
         is_secure=site.visitors is not None,
         settings=site.settings,
         **values,

@@ -70,8 +70,8 @@ class TrafficMeter:
     """Keeps a few samples of each topic, which reach back about a minute. Calls must not overlap."""
 
     def __init__(self) -> None:
-        self._samples: dict[str, list[_Sample]] = {}
-        self._last_ms: int | None = None
+        self._samples: dict[str, list[_Sample]] = {}  # By topic id, oldest first.
+        self._last_ms: int | None = None  # The time of the previous reading.
 
     def measure(
         self,
@@ -99,11 +99,13 @@ class TrafficMeter:
                 if mark is not _UNKNOWN
             ]
             if not partition_rates:
-                continue
-            if is_pending := not all(partition_rates):
+                continue  # No broker describes any of the topic's logs.
+            is_pending = not all(partition_rates)  # A rate is None if its baseline is too recent.
+            if is_pending:
                 pending.add(topic.topic_id)
             else:
                 rates[topic.topic_id] = _total(filter(None, partition_rates))
+            # A pending topic needs a baseline. Other topics are sampled sparsely, to save memory.
             if is_pending or now_ms - samples[-1].at_ms >= _SAMPLE_DISTANCE_MS:
                 samples.append(_Sample.of(now_ms, marks))
         self._samples, self._last_ms = kept_samples, now_ms
@@ -113,16 +115,17 @@ class TrafficMeter:
     def _recent(self, topic: TopicExtents, now_ms: int) -> list[_Sample]:
         """Returns the topic's samples that are still of use, oldest first.
 
-        They start with the newest one that is at least `_WINDOW_MS` old, if there is one, and none
-        is older than `_LONGEST_WINDOW_MS`. A topic that has begun since the last reading gets a
-        sample that shows it empty at that time.
+        The first sample is the baseline, and should be about `_WINDOW_MS` old. So a sample is
+        dropped once the next one has reached that age, or once it is older than
+        `_LONGEST_WINDOW_MS`. A topic that has begun since the last reading gets a sample that shows
+        it empty at that time, so that it has a rate at once.
         """
         samples = self._samples.get(topic.topic_id, [])
         if not samples and self._last_ms is not None and _began_after(topic, self._last_ms):
             empty = _Mark(self._last_ms, 0, 0, 0)
             samples = [_Sample.of(self._last_ms, [empty] * len(topic.partitions))]
         samples = [old for old in samples if 0 <= now_ms - old.at_ms <= _LONGEST_WINDOW_MS]
-        while samples[1:] and now_ms - samples[1].at_ms >= _WINDOW_MS:
+        while len(samples) > 1 and now_ms - samples[1].at_ms >= _WINDOW_MS:
             del samples[0]
         return samples
 
@@ -133,12 +136,15 @@ def _began_after(topic: TopicExtents, at_ms: int) -> bool:
     A topic that is new to the console may have old records, as when it is restored or Kafka begins
     to tier it.
     """
-    return all(
-        partition.log is not None
-        and partition.start_offset == 0
-        and (partition.growth.since_ms >= at_ms if partition.growth else not partition.end_offset)
-        for partition in topic.partitions
-    )
+
+    def is_new(partition: PartitionExtents) -> bool:
+        if partition.log is None or partition.start_offset != 0:
+            return False
+        if partition.growth:  # It tells since when the log's records have been written.
+            return partition.growth.since_ms >= at_ms
+        return not partition.end_offset  # The log is empty.
+
+    return all(map(is_new, topic.partitions))
 
 
 def _mark(partition: PartitionExtents, now_ms: int, ages_ms: Mapping[int, int]) -> _Mark:
@@ -166,9 +172,10 @@ def _baseline(samples: Sequence[_Sample], index: int) -> _Mark | None:
 def _rate(partition: PartitionExtents, old: _Mark | None, new: _Mark) -> Rate | None:
     """Returns a partition's write rate between two marks, or None if `old` is missing or too recent.
 
-    The bytes are exact if both marks measure the size from the same offset. If segments have left
-    the local log meanwhile, the new records count at the average size of those in the local log or,
-    failing that, of all retained records.
+    The bytes are exact if both marks measure the log's size from the same offset, `sized_from`.
+    That offset moves when segments leave the local log, and the bytes are then estimated: the
+    number of new records times an average record size. The average comes from the records that
+    `new` has measured or, if there are none, from all of the partition's records.
     """
     if old is None or (window_ms := new.at_ms - old.at_ms) < _SHORTEST_WINDOW_MS:
         return None

@@ -32,6 +32,7 @@ class Visitors:
         self._accepted_at_s: OrderedDict[bytes, float] = OrderedDict()
         # By the digest of a cookie, its token and the time when the sign-in ends.
         self._sign_ins: OrderedDict[bytes, tuple[str, float]] = OrderedDict()
+        # Whether the metadata service has been seen to refuse an unknown token.
         self._is_enforcing = False
 
     async def accepts(self, token: str) -> bool:

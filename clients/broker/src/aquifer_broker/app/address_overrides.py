@@ -26,8 +26,10 @@ class AddressOverrides:
     def __init__(self, admission: Admission) -> None:
         self.loop = SupervisedLoop("connection overrides", self.resolve, interval_s=_REFRESH_S)
         self._admission = admission
+        # The configured connection limits, by host name and by IP address.
         self._by_name: dict[str, int] = {}
         self._by_address: dict[str, int] = {}
+        # Each host name's last known IP addresses; empty until it has been resolved.
         self._resolved: dict[str, set[str]] = {}
 
     def configure(self, overrides: Mapping[str, int]) -> None:

@@ -65,9 +65,12 @@ async def start_components(
     enter = starting.enter_async_context
     identity, peers = parts.peer_network(base.config, base.view, security, incarnation)
     coordinators = parts.coordinators(base, peers, parts.coordinated_markers(starting, base))
-    transactions, hot = coordinators.transactions, HotTraffic()
+    transactions = coordinators.transactions
+    hot = HotTraffic()  # Tracks the latency-sensitive clients: producers and local readers.
     await base.hosting.start()
     await enter(base.hosting.reconciler.loop)
+    # With remote storage, a broker is either a read replica, or has tiering and diskless topics
+    # (`remote`). The parts that it does not have stay None.
     remote = diskless = withdrawal = votes = read_replica = remote_log = None
     if plugins is not None and base.config.read_replica_of:
         from aquifer_broker.app.read_replica import start_read_replica  # noqa: PLC0415
@@ -80,7 +83,9 @@ async def start_components(
         remote = await start_remote_storage(starting, base, plugins, hot, transactions)
         dynamic.follow(remote.tiering.reconfigure)
         remote_log = remote.tiering.remote_log
-    if log_service_owner := read_replica or (remote.tiering if remote else None):
+    # Both kinds run the broker's log service, which also reports its findings about sign-ins.
+    tiering = remote.tiering if remote else None
+    if log_service_owner := read_replica or tiering:
         name = f"broker {base.config.node_id}"
         log_service_owner.broker_logs.sign_in_findings = lambda: security.findings(name)
     replication = ReplicaManager(
@@ -98,6 +103,7 @@ async def start_components(
         partitions=base.partitions,
         peer=peers.peer,
     )
+    # The handlers of the requests that other brokers send to this one.
     peer_requests = PeerDispatcher(identity)
     peer_requests.register(RequestKind.DESCRIBE_INTENT, departure.describe_intent)
     peer_requests.register(RequestKind.INTERRUPT_FETCH, replication.interrupt_fetch)
@@ -150,7 +156,7 @@ async def start_components(
         departure=departure,
         withdrawal=withdrawal,
         votes=votes,
-        tiering=remote.tiering if remote else None,
+        tiering=tiering,
         metadata_topic=remote.metadata_topic if remote else None,
         broker_log_address=log_service_owner.broker_log_address if log_service_owner else "",
         read_replica=read_replica,

@@ -17,6 +17,7 @@ _IDS_PER_CALL: Final = 5_000
 
 def end_series_of_deleted_topics(view: ClusterView, change: ClusterChange) -> None:
     """Ends the metric series of the topics that `change` deletes, or purges from the trash."""
+    # A topic that has left the trash was either restored or purged.
     purged = (topic for topic in change.unhidden_topics if view.topic(topic.name) is None)
     for topic in (*change.deleted_topics, *purged):
         end_topic_series(topic.name)

@@ -47,11 +47,14 @@ async def send_clients_away(
 
     if skip_grace.is_set() or not (is_stateless or has_homes()) or not connections():
         return
+    # Once the view shows that this broker has left (`is_draining`), it refuses requests. Ending the
+    # long polls makes waiting consumers send a request, and so get that refusal.
     await view.wait_until(lambda: view.is_draining or not has_other_brokers(), _REFUSING_S)
     for connection in connections():
         connection.client.end_long_polls()
     await keep_serving(_REFUSING_S)
     if is_stateless:
+        # Quiet clients reconnect when their connection ends, and learn of the other brokers.
         for connection in connections():
             connection.drain()
         await keep_serving(_ANSWERING_S)

@@ -44,7 +44,8 @@ class DynamicConfig:
         config = self._static
         remaining = dict(sorted(self._view.broker_configs(config.node_id).items()))
         # Stored by 0.7.0: values that the broker does not support, such as a throttled rate of 0.
-        # A setting may be valid only together with a later one, so a rejected one gets a second try.
+        # The settings are therefore added one at a time. A setting may be valid only together with
+        # a later one, so each rejected setting gets a second try.
         for is_last_try in (False, True):
             for key, value in tuple(remaining.items()):
                 try:

@@ -70,9 +70,13 @@ class Exclusion:
         self.is_active = False
         self.loop = SupervisedLoop("exclusion", self._review, interval_s=_INTERVAL_S)
         self._is_unlisted = False
+        # A round is one questioning of the witnesses. These are the witnesses that were silent in
+        # the last round, and the number of silent rounds in a row.
         self._silent_brokers: set[int] = set()
         self._silent_rounds = 0
+        # The loop time at which a refusal ends that rests only on the witnesses' silence.
         self._refuses_until_s = inf
+        # One broker of each rack, remembered even after the whole rack has left the view.
         self._last_broker_by_rack = {
             broker.rack: broker for broker in view.live_brokers(but=node_id)
         }
@@ -99,7 +103,7 @@ class Exclusion:
         if not (is_cut_off and self._is_lease_overdue(_WHOLE_LEASE)):
             self.is_active, self._refuses_until_s = False, inf
         elif not self._is_unlisted and now_s >= self._refuses_until_s:
-            self.is_active = False
+            self.is_active = False  # The clients that have another broker have had time to go.
         elif not self.is_active:
             self._exclude(now_s)
 
@@ -117,11 +121,14 @@ class Exclusion:
             for info in topic.partitions
             if info.leader == self._node_id
         }
+        # This broker is alone in the ISR of every partition that it leads, and the cluster has no
+        # coordinated topics, which any broker could serve.
         is_irreplaceable = led_isrs == {(self._node_id,)} and not self._has_homes()
         if is_irreplaceable:
             return
         self.is_active = True
-        if any(map(self._silent_brokers.isdisjoint, led_isrs)):
+        can_still_serve = any(self._silent_brokers.isdisjoint(isr) for isr in led_isrs)
+        if can_still_serve:
             self._refuses_until_s = now_s + _DISMISSAL_S
         logger.error(
             "broker_excluded",
@@ -133,12 +140,7 @@ class Exclusion:
                 connection.abort()  # Its requests may be waiting for what is cut off.
 
     async def _ask_witnesses(self) -> None:
-        """Asks a few other brokers, and counts the consecutive rounds in which they are silent.
-
-        A round is silent if all witnesses in other racks are silent. Without such witnesses, it is
-        silent if most witnesses are, or if the last broker seen in a rack that has no witness may
-        still be running.
-        """
+        """Asks a few other brokers, and counts the consecutive rounds in which they are silent."""
         witnesses = rack_alternated(self._view.live_brokers(but=self._node_id))[:_WITNESSES]
         self._silent_brokers = set()
         await asyncio.gather(*(self._ask(broker.broker_id) for broker in witnesses))
@@ -148,12 +150,14 @@ class Exclusion:
             for broker in witnesses
             if this_broker and broker.rack != this_broker.rack
         }
-        is_silent = (
-            in_other_racks <= self._silent_brokers
-            if in_other_racks
-            else 2 * len(self._silent_brokers) > len(witnesses)
-        )
-        if not (in_other_racks or is_silent):
+        if in_other_racks:
+            # A whole rack may be cut off, so only the witnesses outside this broker's rack count.
+            is_silent = in_other_racks <= self._silent_brokers
+        elif 2 * len(self._silent_brokers) > len(witnesses):
+            is_silent = True  # Most witnesses are silent.
+        else:
+            # The other racks' brokers have lost their leases, but may be back without this broker's
+            # knowledge. The round counts as silent unless each of those racks is evidently down.
             witness_racks = {broker.rack for broker in witnesses}
             of_lost_racks = (
                 broker

@@ -41,14 +41,16 @@ def inter_broker_listener(config: BrokerConfig) -> str:
 def peer_endpoint(config: BrokerConfig, broker: BrokerInfo) -> Endpoint | None:
     """Returns the endpoint at which to connect to another broker, or None if it has no inter-broker endpoint.
 
-    That is normally its inter-broker endpoint. If that endpoint's listener has another security
-    protocol than our inter-broker listener, the broker's listener with the same name as ours is
-    preferred.
+    That is normally the endpoint that the other broker has registered as `INTER_BROKER_ENDPOINT`.
+    But the two brokers may use different inter-broker listeners, with different security protocols.
+    This broker then connects to the listener that has the name of its own inter-broker listener, if
+    the other broker has one.
     """
     inter_broker = broker.endpoint(INTER_BROKER_ENDPOINT)
     if inter_broker is None:
         return None
-    # The listener at the same address. An extra port has none, and copies the first listener.
+    # The security protocol is that of the named listener at the same address. If there is none, the
+    # endpoint is an extra port, which has the settings of the broker's first listener.
     underlying = next(
         (
             endpoint
@@ -81,7 +83,7 @@ async def listen(
     servers: dict[str, KafkaServer] = {}
     inter_broker = inter_broker_listener(config)
     listeners = {listener.name: listener for listener in config.listeners}
-    # The extra port, unless a configured listener is the inter-broker one.
+    # If no configured listener is the inter-broker one, this adds the extra port, on any free port.
     listeners.setdefault(inter_broker, replace(config.listeners[0], name=inter_broker, port=0))
     # Brokers have a budget of their own. Producers that fill the clients' budget wait for
     # followers, so followers must not wait for that budget in turn.
@@ -154,8 +156,8 @@ async def _admission(
 def _protected_listener(config: BrokerConfig) -> str | None:
     """Returns the listener that is exempt from the broker-wide connection limit, if any.
 
-    That is the inter-broker listener, unless it is the only listener or is used merely because it
-    is the first. Clients use it too in those cases.
+    The inter-broker listener is exempt if it is meant for brokers alone: it is the extra port, or
+    it is configured explicitly and clients have another listener. Otherwise clients use it too.
     """
     is_set_explicitly = any(
         config.values[key]
@@ -186,6 +188,7 @@ async def advertised_endpoints(
         for listener in config.advertised_listeners
     }
     name = inter_broker_listener(config)
+    # The extra port is not among the advertised listeners, and takes the first listener's host.
     inter_broker = endpoints.get(name) or replace(
         endpoints[config.listeners[0].name], port=ports[name]
     )

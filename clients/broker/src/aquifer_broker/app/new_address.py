@@ -55,25 +55,27 @@ async def wait_for_dns_caches(
     name, wait_ms = f"{host}:{listener.port}", config.values["aquifer.advertised.dns.cache.ms"]
 
     async def has_moved() -> bool:
-        """Whether DNS caches may still hold another address for the name. In doubt, they may."""
-        own_ips, has_run_before = await _own_addresses(host), config.node_id in view.brokers
+        """Whether DNS caches may still hold another address for the host name; True in doubt."""
+        own_ips = await _own_addresses(host)
+        has_run_before = config.node_id in view.brokers
         if own_ips and all(ip_address(address).is_loopback for address in own_ips):
             return False
         if (replicas := await roster()) is None:
             return True
-        # A stateless broker has a new id, so only the name identifies its predecessor.
+        # The predecessor is the last process that reported this name and port. It cannot be found
+        # by id, because a stateless broker gets a new id at each start.
         predecessors = [replica for replica in replicas if name in replica.addresses]
         predecessor = min(predecessors, key=lambda replica: replica.reported_ago_ms, default=None)
-        # The predecessor's IP addresses follow its name, as in this function's result.
-        if predecessor and (
-            former_addresses := predecessor.addresses[predecessor.addresses.index(name) + 1 :]
-        ):
-            hosts = (address.rpartition(":")[0].strip("[]") for address in former_addresses)
+        if predecessor and (former_ips := _ips_after(name, predecessor.addresses)):
+            # No wait is needed if the name leads here and the predecessor has long been gone, or if
+            # the predecessor had one of this machine's addresses.
             have_caches_expired = bool(own_ips) and predecessor.reported_ago_ms > 2 * wait_ms
-            return not (have_caches_expired or any(map(_is_own, hosts)))
+            return not (have_caches_expired or any(map(_is_own, former_ips)))
         if own_ips:
             # The roster has no former address, so a broker that has run before may have moved.
             return has_run_before
+        # The name does not resolve to this machine. It may lead to a proxy, which answers, or to a
+        # former address, which is silent.
         return await leads_nowhere(host, listener.port, _ANSWER_S)
 
     if wait_ms and not is_alone() and await has_moved():
@@ -81,6 +83,12 @@ async def wait_for_dns_caches(
         await view.wait_until(is_alone, wait_ms / 1000)
     hosts = (f"[{ip}]" if ":" in ip else ip for ip in sorted(await _own_addresses(host)))
     return [name, *(f"{ip}:{listener.port}" for ip in hosts)]
+
+
+def _ips_after(name: str, reported: Sequence[str]) -> list[str]:
+    """Returns the IP addresses, without ports, that a process `reported` after its host name."""
+    addresses = reported[reported.index(name) + 1 :]
+    return [address.rpartition(":")[0].strip("[]") for address in addresses]
 
 
 async def _own_addresses(host: str) -> set[str]:

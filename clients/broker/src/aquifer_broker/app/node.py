@@ -113,24 +113,28 @@ class BrokerNode:
         self.is_ready: Callable[[], bool] = lambda: False
         self._is_unit_ready = is_unit_ready
         self._clock = clock or SystemClock()
-        self._incarnation = str(KafkaUuid.random())
+        self._incarnation = str(KafkaUuid.random())  # Identifies this run of the process.
         self.view = ClusterView(self._incarnation)
         self.view.on_change(partial(end_series_of_deleted_topics, self.view))
-        self.servers: dict[str, KafkaServer] = {}
+        self.servers: dict[str, KafkaServer] = {}  # By listener name.
         self.stopping = asyncio.Event()
         self.skip_grace = asyncio.Event()
         self.superseded = False
         self.database_replaced = False
         self.database_problem = DATABASE_REPLACED
         self.failed_scratch: Path | None = None
+        # Requests wait for `_start_ended`. They are refused if the start has failed to set
+        # `_is_serving`.
         self._is_serving = False
         self._start_ended = asyncio.Event()
         self._metadata = metadata
+        # The start fills in the following parts.
         self._plugins: Plugins | None = None
         self._security: Security
         self._made_services: BrokerServices | None = None
         self._lease: BrokerLease | None = None
         self._exclusion: Exclusion | None = None
+        # Set only during the start, which is aborted by making this timeout expire.
         self._start_up: asyncio.Timeout | None = None
         self._running = AsyncExitStack()
 
@@ -183,9 +187,10 @@ class BrokerNode:
         return self.servers[listener].port
 
     async def _start(self, starting: AsyncExitStack) -> None:
-        # Connects to the metadata service, opens the logs, starts the components, opens the
-        # listeners and registers, in that order. The callbacks that are pushed on `starting` are
-        # the steps of the shutdown, last step first.
+        """Connects to the metadata service, opens the logs, starts the components, and joins.
+
+        The callbacks that are pushed on `starting` are the steps of the shutdown, last step first.
+        """
         enter = starting.enter_async_context
         metadata, channel = await self._connect(starting)
         if self.config.is_stateless:
@@ -209,6 +214,8 @@ class BrokerNode:
                 channel,
             )
         )
+        # A configured id is claimed until the broker registers, so that no other process uses it.
+        # A stateless broker's id is newly allocated, and needs no claim.
         id_claim = BrokerIdClaim(
             metadata, logs, broker_id=self.config.node_id, incarnation=self._incarnation
         )
@@ -236,17 +243,36 @@ class BrokerNode:
             plugins=self._plugins,
             incarnation=self._incarnation,
         )
-        services = self._made_services = components.services
+        self._made_services = components.services
+        await self._join_cluster(starting, base, components, dynamic, id_claim)
+
+    async def _join_cluster(
+        self,
+        starting: AsyncExitStack,
+        base: parts.Foundation,
+        components: Components,
+        dynamic: DynamicConfig,
+        id_claim: BrokerIdClaim,
+    ) -> None:
+        """Opens the listeners, registers the broker, and waits until it serves.
+
+        The callbacks that are pushed on `starting` are the steps of the shutdown, last step first.
+        """
+        enter = starting.enter_async_context
+        metadata, channel, services = base.metadata, base.metadata_channel, components.services
         aliases = await wait_for_dns_caches(
             self.config, self.view, partial(known_replicas, channel)
         )
+        # The probation keeps this broker withdrawn while its listeners differ from other brokers'.
         probation = Probation(self.config.node_id, self.view, self._security, services.peers.peer)
         await self._listen(starting, services, components.peer_requests, dynamic, probation)
+        # If the start fails, this releases the requests that the listeners hold back.
         starting.callback(self._start_ended.set)
         # At shutdown this runs before connections are drained, so that none waits for a rebalance.
         starting.callback(services.groups.close)
         broker = await self._describe(components)
         if channel is not None and (identity := ClusterIdentity.current()):
+            # `present` reports this process to the metadata service's roster while it runs.
             name = f"broker {broker.broker_id}"
             await enter(
                 present(
@@ -274,7 +300,7 @@ class BrokerNode:
         if components.tiering is not None:
             # At shutdown this runs before the lease ends, and with it this broker's leadership.
             starting.push_async_callback(components.tiering.flush_log_starts)
-        await id_claim.release()
+        await id_claim.release()  # From here on, the lease holds the id.
         if not components.read_replica:
             await parts.start_elections(starting, base)
         await enter(services.producer_ids.loop)
@@ -282,6 +308,7 @@ class BrokerNode:
         await self._await_registration(starting, lease, components, probation)
         if components.metadata_topic is not None:
             await enter(components.metadata_topic.loop)
+        # The first step of the shutdown waits until the ISRs can spare this broker.
         starting.push_async_callback(components.departure.wait, self.skip_grace)
         logger.info(
             "broker_ready",
@@ -295,15 +322,15 @@ class BrokerNode:
     async def _connect(self, starting: AsyncExitStack) -> tuple[ClusterMetadata, Channel | None]:
         """Returns the metadata service's client and channel, or the constructor's `metadata` and no channel.
 
-        The channel's witness keeps the database position in the log dirs, so that a database that
-        has lost commits is noticed.
+        The channel has a `DatabaseWitness`, which stores the newest database position that it has
+        seen in the log dirs. A database that has lost commits is thus noticed even after a restart.
         """
         if self._metadata is not None:
             return self._metadata, None
         settings = client_settings(self.config.values)
         witness = DatabaseWitness(
             self.config.lasting_dirs,
-            only_beside=META_PROPERTIES_NAME,
+            only_beside=META_PROPERTIES_NAME,  # A dir without it may be an empty mount point.
             on_refused=self._database_refused,
         )
         await starting.enter_async_context(witness)
@@ -353,9 +380,12 @@ class BrokerNode:
     ) -> None:
         """Starts the loops that react when this broker cannot reach what it needs.
 
-        Through `lease`, they withdraw the broker, and announce the batch coordinators (`votes`) and
-        the brokers that it cannot reach. `Exclusion` refuses clients while the broker is cut off
-        from the metadata service.
+        - `withdrawal` withdraws the broker while it cannot reach a dependency.
+        - `votes` announces the batch coordinators that it cannot reach.
+        - `watch_brokers` announces the other brokers that it cannot reach.
+        - `Exclusion` refuses clients while it is cut off from the metadata service.
+
+        The first three tell the cluster by changing the broker's registration, through `lease`.
         """
         self._lease = lease
         components.services.replication.guard_withdrawals(lease)
@@ -394,7 +424,9 @@ class BrokerNode:
         """
 
         def handed_over() -> bool:
-            return self.view.broker_epoch < 0 or not any(
+            if self.view.broker_epoch < 0:  # The view has no registration of this process.
+                return True
+            return not any(
                 len(info.isr) > 1 or not kind_of(topic.configs).is_replicated
                 for topic, info in self.view.hosted_partitions()
                 if info.leader == self.config.node_id
@@ -535,29 +567,23 @@ class BrokerNode:
     async def _describe(self, components: Components) -> topology.BrokerInfo:
         """Returns this broker's registration: its endpoints, log dirs and the features that it supports."""
         logs = components.services.logs
+        # The guard says to whom this broker serves protected topics.
+        features: list[str] = [guard_of(self.config).value]
+        if components.metadata_topic:
+            features.append(METADATA_TOPIC_FEATURE)
+        if components.services.wal_writers:
+            features += [COORDINATED_FEATURE, topology.CONVERSION_FEATURE]
+        if components.read_replica:
+            # A read replica's partitions have homes, as coordinated partitions do.
+            features += [READ_REPLICA_FEATURE, COORDINATED_FEATURE]
+        if self.config.security.authorizes and not self.config.allow_everyone_if_no_acl:
+            features.append(ENFORCED_ACLS_FEATURE)
+        if self.config.is_stateless:
+            features.append(topology.STATELESS_FEATURE)
         return topology.BrokerInfo(
             broker_id=self.config.node_id,
             incarnation=self._incarnation,
-            features=(
-                guard_of(self.config).value,
-                *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
-                *(
-                    (
-                        COORDINATED_FEATURE,
-                        topology.CONVERSION_FEATURE,
-                    )
-                    if components.services.wal_writers
-                    else ()
-                ),
-                # A read replica's partitions have homes, as coordinated partitions do.
-                *((READ_REPLICA_FEATURE, COORDINATED_FEATURE) if components.read_replica else ()),
-                *(
-                    (ENFORCED_ACLS_FEATURE,)
-                    if self.config.security.authorizes and not self.config.allow_everyone_if_no_acl
-                    else ()
-                ),
-                *((topology.STATELESS_FEATURE,) if self.config.is_stateless else ()),
-            ),
+            features=tuple(features),
             previous_broker_epoch=logs.previous_broker_epoch(),
             topic_defaults=self.config.static_topic_defaults(),
             endpoints=await advertised_endpoints(
@@ -572,8 +598,8 @@ class BrokerNode:
 def _waits(metadata: ClusterMetadata, services: BrokerServices, of_store: RecentWaits) -> Load:
     """Returns the median recent waits for the store and the metadata service, for this process's report.
 
-    Each call adds the WAL writers' current wait to `of_store`. Measuring only finished uploads
-    would not do, because on a very narrow link hardly any upload ends.
+    Each call also adds a sample to `of_store`: the longest current wait of any WAL writer. The
+    durations of finished uploads would be no measure, because on a very slow link few uploads end.
     """
     of_store.note(
         max((writer.store_wait_s for writer in services.wal_writers.values()), default=0.0)

@@ -202,6 +202,7 @@ def coordinated_markers(starting: AsyncExitStack, base: Foundation) -> Coordinat
         connections.push_async_exit(clients)
         return Journal(
             clients.store,
+            # Waits until the bucket's mirror has these logs. `paced` lets requests share an upload.
             lambda shard, keys: clients.of(shard).sync(keys, mirrored=True, paced=True),
             lambda shard, *request: clients.of(shard).end_transaction(*request),
         )

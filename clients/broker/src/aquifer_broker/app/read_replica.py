@@ -97,7 +97,8 @@ async def start_read_replica(
             [await channel(endpoint) for endpoint in config.manager_endpoints],
         )
         cluster_id = await acquire_id(partial(_bind, config, source, own_metadata))
-        storage, metadata = plugins[0](), plugins[1]()
+        storage_class, metadata_class = plugins
+        storage, metadata = storage_class(), metadata_class()
         running.push_async_callback(storage.close)
         await storage.configure(storage_properties(config, cluster_id))
         running.push_async_callback(metadata.close)
@@ -107,6 +108,7 @@ async def start_read_replica(
             broker_id=config.node_id,
             incarnation=KafkaUuid.random(),
         )
+    # These parts read the source's tiered records, and follow its partitions' ends.
     reading = await enter(RemoteReading(config, manager, storage, metadata))
     dynamic.follow(reading.reconfigure)
     log_ends = SourceLogEnds(source)
@@ -127,10 +129,8 @@ async def start_read_replica(
     base.partitions.demand.register_follower(partitions.catch_up)
     # The replica's log service offers no log to copy, but answers probes and `aquifer status`.
     logs = BrokerLogs(lambda _: None, storage)
-    name, channels = (
-        f"broker {config.node_id}",
-        await _storage_channels(running, config, cluster_id),
-    )
+    name = f"broker {config.node_id}"
+    channels = await _storage_channels(running, config, cluster_id)
     probe = SourceProbe(
         broker=name,
         partitions=lambda: [topic.id_of(info.partition) for topic, info in base.view.partitions()],
@@ -150,6 +150,7 @@ async def start_read_replica(
     await enter(health.loop)
     logs.read_findings = health.findings
     server = await enter(BrokerLogServer(config, BrokerLogServicer(logs), base.is_ready))
+    # These parts follow the source's topics. `follow_topics` starts them after the registration.
     topics = SourceTopicsFollower(
         cluster_id=cluster_id,
         pattern=config.values[REPLICA_TOPICS],
@@ -184,10 +185,12 @@ async def _storage_channels(
 
 async def _bind(config: BrokerConfig, source: SourceClient, own: ReadReplicaClient) -> str:
     """Binds the read replica's metadata service to the source, and returns the source's cluster id."""
-    # An empty id stands for the only cluster that the source's services have.
-    wanted_id = "" if config.read_replica_of == ONLY_CLUSTER else config.read_replica_of or ""
-    if (bound_id := await own.source()) and wanted_id in ("", bound_id):
-        return bound_id
+    wanted_id = config.read_replica_of or ""
+    if wanted_id == ONLY_CLUSTER:
+        wanted_id = ""  # An empty id asks for the only cluster that the source's services have.
+    bound_id = await own.source()
+    if bound_id and wanted_id in ("", bound_id):
+        return bound_id  # It is bound already, so the source need not be available.
     try:
         cluster_id = (await source.topics(wanted_id)).cluster_id
     except (PermissionDeniedError, UnauthenticatedError) as error:

@@ -104,6 +104,7 @@ class RemoteStorage:
                 bootstrap=self.tiering.bootstrap,
             ),
         )
+        # Tiering has started earlier, and is given the diskless parts that it reports on.
         self.tiering.log_usages.cache = diskless.cache
         await running.enter_async_context(diskless)
         self.tiering.broker_logs.wal_reports = diskless.reports
@@ -112,20 +113,7 @@ class RemoteStorage:
         for kind, handler in diskless.peer_handlers.items():
             peer_requests.register(kind, handler)
         node_id, view = base.config.node_id, base.view
-        conversions = Conversions(
-            view,
-            base.partitions,
-            client=ConversionClient(await _connect_metadata(running, base), node_id),
-            hand_overs=await _connect_hand_overs(running, base),
-            ports=VerificationPorts(
-                metadata=self.tiering.metadata,
-                storage=self.tiering.storage,
-                manager=self.tiering.manager,
-            ),
-            announce=self.tiering.announce_rolled,
-            clock=base.clock,
-        )
-        await running.enter_async_context(conversions)
+        await self._start_conversions(running, base)
         ranges = TieredRanges(await _connect_metadata(running, base))
         await running.enter_async_context(
             LinkedLogs(ranges, base.partitions, base.hosting.tails, self.tiering.bootstrap)
@@ -155,6 +143,23 @@ class RemoteStorage:
         identity = ClusterIdentity.current() or ClusterIdentity()
         return diskless, withdrawal, CoordinatorVotes(shard_clients, view, identity.peers)
 
+    async def _start_conversions(self, running: AsyncExitStack, base: Foundation) -> None:
+        """Starts this broker's part in the conversion of topics to coordinated ones."""
+        conversions = Conversions(
+            base.view,
+            base.partitions,
+            client=ConversionClient(await _connect_metadata(running, base), base.config.node_id),
+            hand_overs=await _connect_hand_overs(running, base),
+            ports=VerificationPorts(
+                metadata=self.tiering.metadata,
+                storage=self.tiering.storage,
+                manager=self.tiering.manager,
+            ),
+            announce=self.tiering.announce_rolled,
+            clock=base.clock,
+        )
+        await running.enter_async_context(conversions)
+
 
 def _coordinators(clients: ShardClients) -> dict[str, Dependency]:
     """Returns a dependency on the batch coordinator of each possible shard, by name.
@@ -177,12 +182,20 @@ def _coordinators(clients: ShardClients) -> dict[str, Dependency]:
 def _service(base: Foundation, service: str, ask: Callable[..., Awaitable[None]]) -> Dependency:
     """Returns the dependency of tiering and cold reads on `service`, which `ask` probes.
 
-    Once the broker's channels report an outage of the service, a shorter probe is enough to confirm
-    it.
+    The service seems troubled if the broker's channels find none of its replicas usable. The probe
+    then only has to confirm that outage, and gets a shorter deadline.
     """
-    is_lost = partial((ClusterIdentity.current() or ClusterIdentity()).peers.outage, service)
-    probe = partial(ask, base.config, base.view.cluster_id or "")
-    return Dependency(lambda: bool(is_lost()), lambda: probe(0.75 if is_lost() else 2.0))
+    peers = (ClusterIdentity.current() or ClusterIdentity()).peers
+    ask_within = partial(ask, base.config, base.view.cluster_id or "")
+
+    def is_troubled() -> bool:
+        return bool(peers.outage(service))
+
+    def probe() -> Awaitable[None]:
+        deadline_s = 0.75 if is_troubled() else 2.0
+        return ask_within(deadline_s)
+
+    return Dependency(is_troubled, probe)
 
 
 def _log_dirs(base: Foundation) -> Dependency:
@@ -219,8 +232,8 @@ async def _connect_coordinator(
 async def _connect_hand_overs(running: AsyncExitStack, base: Foundation) -> HandOverClient:
     """Returns the client that stores conversions' hand-overs, the bounds at which logs pass to the journal.
 
-    It connects to the storage service that has the WAL files, in any zone. Without such endpoints,
-    it uses those of the broker's own zone.
+    It connects to the storage service that has the WAL files, through the endpoints that all zones
+    share. If none are configured, it uses the endpoints of the broker's own zone.
     """
     cluster_id = base.view.cluster_id or ""
     zone_endpoints = ",".join(base.config.read(DisklessSettings).storage_endpoints)

@@ -66,7 +66,7 @@ class GrpcGroupStateStore:
             request = pb.ResetShareStatesRequest(
                 group_id=group_id, states=page, coordinator=coordination_to_pb(coordination)
             )
-            deadline_s = _DEADLINE_S + len(page) / PAGE_SIZE
+            deadline_s = _DEADLINE_S + len(page) / PAGE_SIZE  # One more second per `PAGE_SIZE`.
             await self._changes.reset_share_states.within(deadline_s).send(request)
 
     async def claim_share(

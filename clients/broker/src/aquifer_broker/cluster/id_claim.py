@@ -82,8 +82,9 @@ class BrokerIdClaim:
 async def acquire_id[T](attempt: Callable[[], Awaitable[T]]) -> T:
     """Repeats `attempt`, which allocates, claims or registers an id, until it succeeds.
 
-    It retries through outages, and while another process holds the id, because a dead process's
-    lease will expire. If that lease is renewed twice meanwhile, its holder is alive.
+    It retries through outages. It also retries while another process holds the id, because that
+    process may be dead, and its lease will then expire. Each refusal says when the lease ends. If
+    that time changes twice, the holder is renewing its lease and so is alive.
 
     Raises:
         InvalidConfigurationError: The process that has the id keeps renewing it, or the service

@@ -52,6 +52,8 @@ class GrpcClusterMetadata:
         self.calls = calls = MetadataCalls(channel)
         # The broker's own calls have no limit, because no Kafka client can multiply them.
         self._metadata = MetadataServiceClient(channel)
+        # Reads and offset commits share the queue `singles`. Administrative changes, which may be
+        # slow, have the queue `changes`.
         self._offsets = MetadataServiceClient(
             channel, deadline_s=_OFFSETS_DEADLINE_S, limit=calls.singles
         )

@@ -60,17 +60,19 @@ class ClusterWatch:
         await self._running.aclose()
 
     async def _follow(self) -> None:
-        """Applies the updates of one stream to the view for `_ROUND_S`. The next run resumes from there.
+        """Opens a stream of cluster updates, and applies them to the view for `_ROUND_S`.
 
-        It fails if the stream is silent for `_SILENCE_S`. After a failed run, the first update ends
-        this one, so that the loop reports its recovery promptly.
+        `loop` then calls this again, and the new stream resumes at the view's version. A call fails
+        if the stream is silent for `_SILENCE_S`. If the previous call has failed, this call returns
+        after its first update, because `loop` reports a recovery only when a call returns.
         """
         loop = asyncio.get_running_loop()
         ends_s = loop.time() + _ROUND_S
         silence_timeout = asyncio.timeout(_SILENCE_S)
 
         def postpone_timeout() -> None:
-            # A reschedule for each topic of a snapshot would fill the loop with timers.
+            # The timeout is moved at most once per `_HEARD_PRECISION_S`. Moving it for each topic
+            # of a snapshot would fill the event loop with timers.
             is_due = (silence_timeout.when() or 0) < loop.time() + _SILENCE_S - _HEARD_PRECISION_S
             if is_due and not silence_timeout.expired():
                 silence_timeout.reschedule(loop.time() + _SILENCE_S)
@@ -87,7 +89,8 @@ class ClusterWatch:
                     self._needs_snapshot = True
                     raise PreconditionError("a change names an unknown topic; reading a snapshot")
                 self._view.apply(update)
-                self._needs_snapshot &= not update.is_snapshot
+                if update.is_snapshot:
+                    self._needs_snapshot = False
                 if loop.time() >= ends_s or self.loop.failures_in_a_row:
                     return
                 postpone_timeout()
@@ -128,10 +131,13 @@ class BrokerLease:
         self._on_registered = on_registered
         self._on_superseded = on_superseded
         self._lease: Lease | None = None
-        self._is_lost = False
+        self._is_lost = False  # The lease has expired, and no new registration is answered yet.
         self._withdrawal_causes: set[str] = set()
+        # Whether the metadata service has, or may have, this broker registered as withdrawn.
         self._may_be_withdrawn = False
+        # The owner may replace this test, to delay a withdrawal until it is safe.
         self.may_withdraw: Callable[[], bool] = lambda: True
+        # The features that the metadata service is known to have; None if that is unknown.
         self._confirmed_features: tuple[str, ...] | None = None
         self._loop: SupervisedLoop | None = None
         self._running = AsyncExitStack()
@@ -204,7 +210,8 @@ class BrokerLease:
     async def _register(self) -> Lease:
         """Sends the registration with the current features, and returns the lease.
 
-        `on_registered` is called unless this only updates a lease that is still held.
+        This also serves to update the features of a lease that is still held. In any other case the
+        broker has a new registration, and `on_registered` is called.
         """
         # A request without a response may have taken effect. So until the response, the features
         # that the service has are unknown, and a withdrawal counts as possibly in force.
@@ -231,16 +238,17 @@ class BrokerLease:
                 if self._confirmed_features != self._broker.features:
                     self._lease = await self._register()
                 return
-            # No heartbeat is sent until a registration is answered. An unanswered one may have
-            # succeeded, and a heartbeat with the previous epoch would then look superseded.
+            # The lease is lost. `_is_lost` stops heartbeats until a registration is answered: an
+            # unanswered registration may have succeeded, and a heartbeat with the previous epoch
+            # would then make this broker look superseded.
             self._is_lost = True
             self._lease = await self._register()
             self._is_lost = False
             # The elections of a slow registration may have used up much of the new lease.
             await self._try_heartbeat(self._lease)
         except PreconditionError as error:
-            # With HELD_UNTIL, the other process has only claimed the id, and may yet end without
-            # registering.
+            # Another process has this broker's id. If the error has HELD_UNTIL, that process has
+            # only claimed the id and may still end without registering, so this broker retries.
             if error.reason is ErrorReason.STALE_BROKER_EPOCH and HELD_UNTIL not in error.metadata:
                 logger.critical("broker_superseded", error=str(error))
                 self._on_superseded()

@@ -30,10 +30,10 @@ async def end_predecessors(
     """
     for other in view.live_brokers():
         its_peer_endpoint = other.endpoint(peer_listener)
-        if not other.is_stateless or set(other.endpoints) - {its_peer_endpoint} - set(
-            own.endpoints
-        ):
+        its_client_endpoints = set(other.endpoints) - {its_peer_endpoint}
+        if not (other.is_stateless and its_client_endpoints.issubset(own.endpoints)):
             continue
+        # A broker that still answers at an inter-broker address of its own is running.
         if (
             its_peer_endpoint is not None
             and its_peer_endpoint not in own.endpoints

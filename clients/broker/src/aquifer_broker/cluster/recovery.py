@@ -57,7 +57,7 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
         strays=[pb.LocalLog(**asdict(stray)) for stray in inventory.strays.values()],
     )
     for attempt in count():
-        log = logger.debug if attempt % _ATTEMPTS_PER_LOG_LINE else logger.warning
+        log = logger.warning if attempt % _ATTEMPTS_PER_LOG_LINE == 0 else logger.debug
         try:
             response = await _send(channel, request)
         except InvalidRequestError:
@@ -105,6 +105,7 @@ def is_from_replaced_database(update: ClusterUpdate, view: ClusterView) -> bool:
     """
     if not update.is_snapshot or view.version <= 0:
         return False
-    # A rollback lowers the version, and a restore raises it by at least the gap.
+    # A rollback lowers the cluster's version. A restore raises it by at least
+    # `RESTORE_VERSION_GAP`, which is far more than ordinary changes add.
     continues = 0 <= update.version - view.version < RESTORE_VERSION_GAP
     return not continues or update.cluster_id != view.cluster_id

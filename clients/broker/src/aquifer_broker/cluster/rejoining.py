@@ -20,8 +20,10 @@ class Rejoining:
     def __init__(self, node_id: int, view: ClusterView) -> None:
         self._node_id = node_id
         self._view = view
+        # The registration and the view's version for which `_is_complete` was last computed.
         self._broker_epoch = -1
         self._version = -1
+        # The (topic id, partition) of the ISRs that this broker has yet to join.
         self._missing: list[tuple[KafkaUuid, int]] = []
         self._is_complete = False
 
@@ -50,15 +52,15 @@ class Rejoining:
                 for topic, info in view.hosted_partitions()
                 if self._is_missing_from(info) and kind_of(topic.configs).is_replicated
             ]
-        missing = {
-            (topic_id, partition): info
-            for topic_id, partition in self._missing
-            if (topic := view.hosted_topic(topic_id))
-            and (info := topic.partition(partition))
-            and self._is_missing_from(info)
-        }
+        missing: dict[tuple[KafkaUuid, int], PartitionInfo] = {}
+        for topic_id, partition in self._missing:
+            hosted = view.hosted_topic(topic_id)
+            current = hosted.partition(partition) if hosted else None
+            if current and self._is_missing_from(current):
+                missing[topic_id, partition] = current
         self._missing = list(missing)
         joinable_count = sum(map(self._can_join, missing.values()))
+        # Only a change between catching up and being in sync is logged.
         if joinable_count and (is_new_registration or self._is_complete):
             logger.info("broker_catching_up", partitions=joinable_count)
         elif not joinable_count and not self._is_complete:
@@ -80,6 +82,7 @@ class Rejoining:
             return False
         if info.leader != NO_LEADER:
             return True
+        # Without a leader, the election may be waiting for any replica that is absent or offline.
         return not info.offline_replicas and all(map(self._is_alive, info.replicas))
 
     def _is_alive(self, broker_id: int) -> bool:

@@ -55,7 +55,8 @@ class ReplicaReporter:
         self._changed: set[KafkaUuid] | None = None
         # Replicas that may need a report before their topic changes again.
         self._unsettled: dict[KafkaUuid, list[PartitionInfo]] = {}
-        # By topic, the log end offset when a (partition, partition epoch) was first seen.
+        # By topic, and then by (partition, partition epoch): the leader's log end offset when it
+        # first saw that state with a `last_known_isr`.
         self._first_ends: dict[KafkaUuid, dict[tuple[int, int], int]] = {}
         # By hidden topic, the partitions and leader epochs whose end the cluster has been told.
         self._reported_ends: dict[KafkaUuid, set[tuple[int, int]]] = {}
@@ -195,17 +196,17 @@ class ReplicaReporter:
     def _reports(self, *, is_last: bool) -> list[ReplicaReport]:
         """Returns the reports of the unsettled replicas, and drops the settled ones from `_unsettled`.
 
-        Building the reports refills the queue of flushes.
+        It also rebuilds `_unflushed`, to which `_report` adds each log that needs a flush.
         """
         reports: list[ReplicaReport] = []
         self._unflushed = {}
         for topic_id, replicas in tuple(self._unsettled.items()):
             topic = self._view.hosted_topic(topic_id)
-            if topic and (
-                unsettled := [
-                    each for each in replicas if not self._is_settled(topic, each, is_last)
-                ]
-            ):
+            if not topic:
+                del self._unsettled[topic_id]
+                continue
+            unsettled = [info for info in replicas if not self._is_settled(topic, info, is_last)]
+            if unsettled:
                 self._unsettled[topic_id] = unsettled
                 reports += filter(None, (self._report(topic, info, is_last) for info in unsettled))
             else:
@@ -214,24 +215,19 @@ class ReplicaReporter:
 
     def _is_settled(self, topic: TopicInfo, info: PartitionInfo, is_last: bool) -> bool:
         """Whether there is nothing to report until the partition changes or a log dir fails."""
-        is_hidden_and_unreplicated = not (
-            presence_of(topic).has_clients or kind_of(topic.configs).is_replicated
-        )
-        if is_hidden_and_unreplicated:
+        is_hidden = not presence_of(topic).has_clients
+        if is_hidden and not kind_of(topic.configs).is_replicated:
             return True
         needs_leader_report = (
             self._owes_end(topic, info) or info.leader_recovering or info.last_known_isr
         )
-        # Without a leader, as a leader with something to say, or while offline, it stays unsettled.
-        if (
-            info.leader == NO_LEADER
-            or (
-                info.leader == self._node_id
-                and (needs_leader_report or info.missing_replicas or is_last)
-            )
-            or self._node_id in info.offline_replicas
-        ):
+        if info.leader == NO_LEADER:
+            return False  # The election needs this replica's log end.
+        is_leader = info.leader == self._node_id
+        if is_leader and (needs_leader_report or info.missing_replicas or is_last):
             return False
+        if self._node_id in info.offline_replicas:
+            return False  # The replica must report when it is back online.
         # What is left to check is that the log is here, and that its log dir has been reported.
         try:
             log = self._logs.log_of(partition := topic.id_of(info.partition))
@@ -242,8 +238,8 @@ class ReplicaReporter:
     def _is_recorded(self, info: PartitionInfo, log: PartitionLog) -> bool:
         """Whether the metadata service knows, or has been told, which log dir has the log.
 
-        One report in the current epochs is enough, so that a service which ignores the log dir is
-        not told without end.
+        A report under the partition's current leader epoch and partition epoch is enough, even if
+        the view does not show it. A service that ignores log dirs would otherwise be told forever.
         """
         directory = str(log.directory_id)
         told = self._reported_directories.get(log.topic_id_partition.topic_id, {}).get(
@@ -255,9 +251,9 @@ class ReplicaReporter:
     def _report(self, topic: TopicInfo, info: PartitionInfo, is_last: bool) -> ReplicaReport | None:
         """Returns the report for one replica, or None if there is nothing new to say.
 
-        A log that is erased or missing, or has gone offline or come back, is reported as only that.
-        Otherwise the report has whatever is due of the log dir, the high watermark, the flush and
-        `_report_log`'s facts.
+        If the log is erased or missing, or has gone offline or come back, the report says only
+        that. Otherwise it carries those of these facts that the metadata service needs and lacks:
+        the log dir, the high watermark, a finished flush, and the facts from `_report_log`.
         """
         make_report = partial(
             ReplicaReport,
@@ -268,12 +264,13 @@ class ReplicaReporter:
         )
         partition = topic.id_of(info.partition)
         is_replicated = kind_of(topic.configs).is_replicated
+        # If metadata records a log dir for this replica, the log has existed and should be here.
         if is_replicated and (directory := info.directories.get(self._node_id)):
             if self._logs.is_given_up_for_space(partition):
                 return make_report(offline=True, is_erased=True)
             if self._logs.lacks(partition, directory):
                 if self._node_id in info.missing_replicas:
-                    return None
+                    return None  # The metadata service knows already.
                 logger.warning("log_missing", partition=str(partition), directory_id=directory)
                 return make_report(offline=True, is_missing=True)
         try:
@@ -281,7 +278,8 @@ class ReplicaReporter:
             offline = log is None and not any(online for *_, online in self._logs.log_dir_states())
         except LogStorageError:
             log, offline = None, True
-        if offline != (self._node_id in info.offline_replicas):
+        is_recorded_offline = self._node_id in info.offline_replicas
+        if offline != is_recorded_offline:
             return make_report(offline=offline)
         if log is None:
             return None
@@ -292,9 +290,8 @@ class ReplicaReporter:
         make_report = partial(make_report, is_flushed=self._has_flushed(info, log))
         basic_report = make_report()
         has_news = basic_report.directory or basic_report.high_watermark or basic_report.is_flushed
-        return self._report_log(topic, info, log, make_report) or (
-            basic_report if has_news else None
-        )
+        fallback = basic_report if has_news else None
+        return self._report_log(topic, info, log, make_report) or fallback
 
     def _has_flushed(self, info: PartitionInfo, log: PartitionLog) -> bool:
         """Whether this broker leads the partition, and has flushed its log since replicas went missing.
@@ -311,9 +308,10 @@ class ReplicaReporter:
     def _owes_watermark(self, info: PartitionInfo, log: PartitionLog, is_last: bool) -> bool:
         """Whether this broker leads the partition and must report its high watermark.
 
-        It must at shutdown and while there is a `last_known_isr`, because the high watermark shows
-        whether a former ISR member can stand in for this log. In the second case, this also makes
-        the next commit wake the loop.
+        A leader reports a new high watermark at shutdown, and while the partition has a
+        `last_known_isr`. If this log is lost, the high watermark shows whether a former ISR member
+        has all committed records. While there is a `last_known_isr`, this method also watches the
+        log, so that the next rise of the high watermark wakes the loop.
         """
         if info.leader != self._node_id or info.leader_recovering:
             return False
@@ -356,12 +354,16 @@ class ReplicaReporter:
             is_checked = log.checked_epoch == info.leader_epoch
             if not is_checked or log.recovery_point < info.min_resume_offset:
                 return None
+            # The log may have skipped the offsets of lost records. Only a skipped range at the
+            # log's very end is reported.
             end_offset, skipped = log.log_end_offset, log.losses.skipped
             skipped_count = len(skipped) if skipped.stop == end_offset else 0
             return make_report(resume_offset=end_offset, skipped_offsets=skipped_count)
         if self._owes_end(topic, info) and log.high_watermark == log.log_end_offset:
             return make_report(log_end=read_log_end(log))
         if info.leader == self._node_id and info.last_known_isr:
+            # `first_end` is the log's end when this state of the partition was first seen. The
+            # members of `last_known_isr` had left the ISR by then, so may lack any later record.
             ends = self._first_ends.setdefault(topic.topic_id, {})
             first_end = ends.setdefault(_state_key(info), log.log_end_offset)
             if log.high_watermark > first_end:

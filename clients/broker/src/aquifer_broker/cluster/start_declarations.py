@@ -44,7 +44,9 @@ class StartDeclarations:
         self._send = send
         self._wait_s = wait_s
         self._path = directory / _FILE if directory else None
+        # The highest undelivered declaration, by log and by whether its deletion is untiered.
         self._pending = _read(self._path) if self._path else {}
+        # Set when the next delivery has succeeded or failed. A delivery replaces it as it begins.
         self._next_delivery_ended = asyncio.Event()
         self._is_service_unavailable = False
         self.loop = SupervisedLoop(
@@ -54,8 +56,8 @@ class StartDeclarations:
     async def declare(self, starts: Sequence[Declaration]) -> None:
         """Queues declarations, and waits until they are recorded or the service turns out to be unavailable.
 
-        It does not wait if the service is already known to be unavailable. Those that are still
-        pending are appended to the file.
+        It does not wait if the service is already known to be unavailable. The declarations that
+        have not been delivered by then are appended to the file.
         """
         if not starts:
             return
@@ -66,10 +68,10 @@ class StartDeclarations:
             ended = self._next_delivery_ended
             with suppress(TimeoutError):
                 await asyncio.wait_for(ended.wait(), self._wait_s)
-            self._is_service_unavailable |= not ended.is_set()
-        if self._path and (
-            undelivered := [start for start in starts if _key(start) in self._pending]
-        ):
+            if not ended.is_set():
+                self._is_service_unavailable = True
+        undelivered = [start for start in starts if _key(start) in self._pending]
+        if self._path and undelivered:
             await asyncio.to_thread(_append, self._path, undelivered)
 
     async def _deliver(self) -> None:

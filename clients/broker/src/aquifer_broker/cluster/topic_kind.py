@@ -68,7 +68,9 @@ class BrokerChange:
         self.ids = {
             key for key in before.keys() | after.keys() if before.get(key) != after.get(key)
         }
+        # A broker can begin or cease to serve without changing itself, when other brokers change.
         self.ids |= _serving_ids(before, coordinated=False) ^ _serving_ids(after, coordinated=False)
+        # The ids of the brokers that serve coordinated partitions, by zone.
         old, new = (
             by_zone(serving(brokers.values(), coordinated=True), listener)
             for brokers in (before, after)
@@ -238,10 +240,12 @@ class _Coordinated(TopicKind):
     ) -> bool:
         """Whether to refuse a batch because Metadata has stopped sending its producer to this broker.
 
-        This broker could take the batch, but then the producer would not notice a new broker for
-        minutes. The connection remembers each partition's route, which is chosen again when the
-        leader epoch changes. If the route has left this broker, batches are refused for
-        `_REFUSAL_S`.
+        Any broker can take a coordinated batch. But a producer that gets no refusal does not
+        refresh its metadata, and would not notice a new broker for minutes.
+
+        For each partition, the connection remembers a `Route`: whether Metadata sends this client
+        here. The route is computed again when the leader epoch changes. If it led here before and
+        leads elsewhere afterwards, the partition's batches are refused for `_REFUSAL_S`.
         """
         routes, key = call.client.routes, (topic.topic_id.raw, info.partition)
         route = routes.get(key)
@@ -257,16 +261,20 @@ class _Coordinated(TopicKind):
     ) -> Placement:
         """Shows the zone broker of the client's zone as each partition's leader, or else the home.
 
-        Metadata requests do not carry `client.rack`, and Java's consumer follows a preferred read
-        replica only if it is listed. So a client without a zone gets every zone's broker as a
-        replica, as far as a declared replication factor allows. Spare brokers pad the replicas up
-        to that factor, because tools act on a difference.
+        A consumer may name its zone only in `client.rack`, which Metadata requests do not carry.
+        Its Fetch is then answered with a preferred read replica, and Java's consumer follows that
+        only to a listed replica. So for a client without a zone, the replicas are the home and the
+        zone broker of every zone.
+
+        If the topic declares a replication factor, the list is cut to that length, or padded to it
+        with spare brokers. Tools would otherwise act on the difference.
         """
         brokers_by_zone = tail_brokers(view, listener)
         in_client_zone = brokers_by_zone.get(client_rack(view, client_id) or "")
         spares, factor = _Spares(view.brokers, topic.configs), declared_factor(topic.configs)
 
         def place(info: PartitionInfo) -> PartitionInfo:
+            # Nothing changes without a home, or if there are neither zones nor spares to show.
             if info.leader == NO_LEADER or (not brokers_by_zone and spares.count <= 1):
                 return info
             padding = spares.of(info.leader)
@@ -277,9 +285,10 @@ class _Coordinated(TopicKind):
                 zone_brokers = (
                     zone_broker(topic.name, info, ids) for ids in brokers_by_zone.values()
                 )
-                listed = [*dict.fromkeys((info.leader, *sorted(zone_brokers)))]
+                listed = list(dict.fromkeys((info.leader, *sorted(zone_brokers))))
+            # Only a declared replication factor may cut off any of the `listed` brokers.
             count = spares.count if factor else max(len(listed), spares.count)
-            replicas = (*dict.fromkeys((*listed, *padding)),)[:count]
+            replicas = tuple(dict.fromkeys((*listed, *padding)))[:count]
             return replace(info, replicas=replicas, isr=replicas)
 
         return place

@@ -80,10 +80,11 @@ class ClusterView:
         self.cluster_id: str | None = None
         self.defaults: tuple[ClusterDefault, ...] = ()
         self.trash = TrashRules()
-        self._hidden: dict[KafkaUuid, TopicInfo] = {}
+        self._hidden: dict[KafkaUuid, TopicInfo] = {}  # The topics in the trash.
         self._brokers: dict[int, BrokerInfo] = {}
         self._topics: dict[str, TopicInfo] = {}
         self._topics_by_id: dict[KafkaUuid, TopicInfo] = {}
+        # Dynamic settings by broker id as text. The empty key has the cluster-wide settings.
         self._broker_configs: dict[str, Mapping[str, str]] = {}
         self._listeners: list[Callable[[ClusterChange], None]] = []
         self._waiters: list[asyncio.Future[None]] = []
@@ -167,8 +168,9 @@ class ClusterView:
     def apply(self, update: ClusterUpdate) -> ClusterChange:
         """Applies an update for which `can_apply` holds, and returns what has changed.
 
-        It calls the listeners if anything has changed, and wakes `wait_until`. Of a delta that is
-        not newer than the view, only the WAL epoch, the WAL floor and the trash rules apply.
+        It calls the listeners if anything has changed, and wakes `wait_until`. An update is a
+        snapshot or a delta. If a delta is not newer than the view, only its WAL epoch, WAL floor
+        and trash rules are taken.
         """
         self.wal_epoch = max(self.wal_epoch, update.wal_epoch)
         self.wal_floor = max(self.wal_floor, update.wal_floor)
@@ -181,9 +183,10 @@ class ClusterView:
             update = ClusterUpdate(version=self.version)
         changed, deleted = self._apply_topics(update)
         hidden, unhidden = self._apply_hidden(update)
-        # If the update spans several versions and `removed_broker_epoch` is newer than the view, a
-        # broker may have come and gone, or withdrawn and returned, unseen.
-        missed_broker = 0 < self.version < min(update.removed_broker_epoch, update.version - 1)
+        # Within an update that spans several versions, a broker may have come and gone, or
+        # withdrawn and returned, unseen. A `removed_broker_epoch` newer than the view shows that.
+        spans_versions = self.version > 0 and update.version > self.version + 1
+        missed_broker = spans_versions and update.removed_broker_epoch > self.version
         brokers_changed = self._apply_brokers(update) or missed_broker
         configs_changed = self._apply_broker_configs(update)
         defaults_changed = has_new_trash_rules or update.defaults not in ((), self.defaults)
@@ -246,9 +249,10 @@ class ClusterView:
             *(topic.topic_id for topic in update.topics),
         ]
         still_hidden = {topic.topic_id for topic in update.hidden_topics}
+        candidates = list(self._hidden) if update.is_snapshot else deleted_or_visible
         unhidden = [
             self._hidden.pop(topic_id)
-            for topic_id in (list(self._hidden) if update.is_snapshot else deleted_or_visible)
+            for topic_id in candidates
             if topic_id in self._hidden and topic_id not in still_hidden
         ]
         self._hidden |= {topic.topic_id: topic for topic in changed}
@@ -276,19 +280,24 @@ class ClusterView:
         if changed:
             self._brokers = brokers
         if self._incarnation is not None:
-            own = (broker for broker in brokers.values() if broker.incarnation == self._incarnation)
-            has_registered = self.is_replaced or self.broker_epoch >= 0
-            self.broker_epoch = next((broker.broker_epoch for broker in own), -1)
-            self.is_replaced = has_registered and self.broker_epoch < 0
-            serving_incarnations = {
-                broker.incarnation for broker in serving(brokers.values(), coordinated=False)
-            }
-            self.is_draining = (
-                self.broker_epoch >= 0
-                and bool(serving_incarnations)
-                and self._incarnation not in serving_incarnations
-            )
+            self._update_own_status(brokers)
         return changed
+
+    def _update_own_status(self, brokers: Mapping[int, BrokerInfo]) -> None:
+        """Sets `broker_epoch`, `is_replaced` and `is_draining` from this process's registration."""
+        own = (broker for broker in brokers.values() if broker.incarnation == self._incarnation)
+        had_registered = self.is_replaced or self.broker_epoch >= 0
+        self.broker_epoch = next((broker.broker_epoch for broker in own), -1)
+        is_registered = self.broker_epoch >= 0
+        # A registration vanishes from the view when another process takes over its broker id.
+        self.is_replaced = had_registered and not is_registered
+        serving_incarnations = {
+            broker.incarnation for broker in serving(brokers.values(), coordinated=False)
+        }
+        only_others_serve = (
+            bool(serving_incarnations) and self._incarnation not in serving_incarnations
+        )
+        self.is_draining = is_registered and only_others_serve
 
     def _apply_broker_configs(self, update: ClusterUpdate) -> bool:
         """Updates the dynamic settings, and returns whether they have changed.

@@ -24,8 +24,9 @@ def zone_of(client_id: str | None) -> str | None:
 def named_rack(marked: str, racks: Iterable[str]) -> str | None:
     """Returns the rack that a client names, or None, with a warning, if no broker has that rack.
 
-    `marked` is what follows `diskless_az=` in the `client.id`, and may have a framework's suffix.
-    The longest rack wins that is a prefix of it and is not followed by a letter or digit.
+    `marked` is what follows `diskless_az=` in the `client.id`. A framework may have added a suffix,
+    so a rack matches if `marked` starts with it and no letter or digit follows. For example,
+    `az1-consumer-3` matches the rack `az1`, but `az10` does not. The longest match wins.
     """
     matching = (
         rack

@@ -123,6 +123,7 @@ class BrokerConfig:
         listeners = _broker_listeners("listeners", values)
         map_key = "listener.security.protocol.map"
         protocols = parse_protocol_map(map_key, values[map_key], listeners)
+        # A connection limit for a listener that does not exist counts as an unknown key too.
         unknown = tuple(
             key
             for key in properties
@@ -283,10 +284,8 @@ def _check_remote(values: Mapping[str, Any]) -> None:
     """Checks that, with remote storage on, the broker and the manager have addresses for each other."""
     if not values["remote.log.storage.enable"]:
         return
-    key, advertised_key = (
-        "aquifer.broker.log.service.listener",
-        "aquifer.broker.log.service.advertised",
-    )
+    key = "aquifer.broker.log.service.listener"
+    advertised_key = "aquifer.broker.log.service.advertised"
     host, _ = parse_host_port(key, values[key])
     if host in ("", *_EVERYWHERE) and not values[advertised_key]:
         raise refusal(

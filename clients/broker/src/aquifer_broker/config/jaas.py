@@ -32,7 +32,8 @@ def parse_jaas(text: str, mechanism: str) -> dict[str, str]:
     options: dict[str, str] = {}
     for number, (name, value) in enumerate(parsed.options, start=1):
         _check_name(number, name, mechanism)
-        if not value or options.setdefault(name, value) != value:
+        first_value = options.setdefault(name, value)
+        if not value or value != first_value:
             raise ValueError(f"option {number} is empty or repeated; give it one value")
     if ("username" in options) != ("password" in options):
         raise ValueError("give both username and password, or neither")

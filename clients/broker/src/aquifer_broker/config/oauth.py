@@ -55,8 +55,9 @@ def parse_oauth(
 ) -> OAuthSettings:
     """Returns the OAUTHBEARER settings of the listener whose keys start with `prefix`.
 
-    A key for the listener and the mechanism wins over one for the listener, and that over the
-    broker-wide key. `jaas` has the options of the listener's login module.
+    Each setting comes from the first of these keys that is set: `PREFIX` + `oauthbearer.NAME`,
+    `PREFIX` + `NAME`, and the broker-wide `NAME`. `jaas` has the options of the listener's login
+    module.
 
     Raises:
         InvalidConfigurationError: Names the key and the remedy.
@@ -66,14 +67,16 @@ def parse_oauth(
         forms = (f"{prefix}oauthbearer.{name}", prefix + name)
         return next((form for form in forms if form in properties), name)
 
-    values = {
-        definition.name: definition.parse(properties[key], key)
-        if (key := effective_key(definition.name)) in properties
-        else definition.default
-        for definition in oauth_keys.OAUTH_DEFINITIONS
-    }
+    values = {}
+    for definition in oauth_keys.OAUTH_DEFINITIONS:
+        key = effective_key(definition.name)
+        if key in properties:
+            values[definition.name] = definition.parse(properties[key], key)
+        else:
+            values[definition.name] = definition.default
     key = f"{prefix}oauthbearer.{oauth_keys.HANDLER_KEY}"
-    if (handler := properties.get(key, "").strip()) not in ("", *oauth_keys.HANDLERS):
+    handler = properties.get(key, "").strip()
+    if handler and handler not in oauth_keys.HANDLERS:
         raise refusal(key, handler, f"the broker runs no Java code; use {oauth_keys.HANDLERS[0]}")
     if not values[oauth_keys.JWKS_URL]:
         raise _missing(oauth_keys.JWKS_URL, "set it to the `jwks_uri` of the identity provider")

@@ -26,6 +26,7 @@ class PrincipalMapper:
 
     def __init__(self, text: str) -> None:
         """Raises `ValueError` for an invalid rule."""
+        # Each rule has a pattern, a replacement, and "L" or "U" if it changes the result's case.
         self._rules: list[tuple[re.Pattern[str], str, str]] = []
         rest = text or "DEFAULT"
         while rest:
@@ -61,10 +62,14 @@ def subject_of(certificate: bytes) -> str:
 
 
 def _attribute(attribute: Any) -> str:
-    """Writes one attribute of a distinguished name as RFC 2253 does: escaped, or in hex if its type has no keyword."""
+    """Writes one attribute of a distinguished name in RFC 2253 form, such as `CN=alice`.
+
+    A type without a keyword such as `CN` is written as its OID, with the value in hex.
+    """
     oid, value = attribute["type"].dotted, attribute["value"]
     if oid not in _KEYWORDS:
         return f"{oid}=#{value.dump().hex()}"
+    # A backslash goes before each special character, and before each leading or trailing space.
     escaped = re.sub(
         r'[,=+<>#;"\\]|^ +| +\Z',
         lambda match: "".join(f"\\{character}" for character in match[0]),
@@ -80,12 +85,17 @@ def _compile(pattern: str, replacement: str) -> tuple[re.Pattern[str], str]:
     """
 
     def reference(match: re.Match[str]) -> str:
-        # The match is an escaped character (group 1), `$n` (group 2) or `${name}` (group 3).
-        return match[1].replace("\\", r"\\") if match[1] else rf"\g<{match[2] or match[3]}>"
+        """Translates an escaped character, a `$n` or a `${name}` in the replacement."""
+        escaped_character: str | None = match[1]
+        if escaped_character:
+            return escaped_character.replace("\\", r"\\")
+        group_number, group_name = match[2], match[3]
+        return rf"\g<{group_number or group_name}>"
 
+    python_pattern = re.sub(r"\(\?<(?=\w)", "(?P<", pattern)  # `(?<name>` becomes `(?P<name>`.
     # Python only warns of Java's nested character classes, and would match them differently.
     with warnings.catch_warnings(action="error", category=FutureWarning):
-        compiled = re.compile(re.sub(r"\(\?<(?=\w)", "(?P<", pattern), re.ASCII)
+        compiled = re.compile(python_pattern, re.ASCII)
     template = _REFERENCE.sub(reference, replacement)
     compiled.sub(template, "")  # validates the references
     return compiled, template

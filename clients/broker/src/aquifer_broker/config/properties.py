@@ -29,6 +29,7 @@ def load_broker_config(path: Path, overrides: Iterable[str] = ()) -> BrokerConfi
     """
     entries = [(line, _shown_key(line, key, value), value) for line, key, value in _read(path)]
     overridden = dict(map(parse_override, overrides))
+    # `written` has the values as the user gave them, and `resolved` with placeholders replaced.
     written = {key: value for _, key, value in entries} | overridden
     providers, resolved = ConfigProviders(written), {}
     try:
@@ -83,12 +84,14 @@ def _read(path: Path) -> Iterator[tuple[int, str, str]]:
 def _shown_key(line: int, key: str, value: str) -> str:
     """Returns the key, with any part hidden that may be a secret.
 
-    Unknown keys are logged, and a line whose `=` is missing makes its secret part of the key.
+    Unknown keys are logged, and a mistyped line can put a secret into its key. For example,
+    `ssl.key.passwordS3cret` lacks its `=`, and is cut after `password`.
     """
     if is_provider_key(key) or (value and is_known_key(key)):
         return key
     if value or is_known_key(key) or _PROPERTY_NAME.fullmatch(key):
         return _up_to_secret(key)
+    # A lone word that looks like no property name may be a secret on a line of its own.
     return f"{HIDDEN} in line {line}"
 
 
@@ -105,7 +108,9 @@ def _find_mistake(entry: KeyValue) -> str | None:
     """
     key, value = entry.key, entry.value
     if not (is_known_key(key) or is_provider_key(key)):
+        # `export name=value` parses as the key `export` with the value `name=value`.
         written = value.partition("=")[0] if key in ("export", "set") else key
+        # This removes quotes, and all that is not visible ASCII.
         intended = re.sub(r"""[^!-~]|["']""", "", written).lower()
         if is_known_key(intended):
             return f"key {key!a} would be ignored; start the line with {intended}="

@@ -114,8 +114,8 @@ def parse_security(
 ) -> SecurityConfig:
     """Resolves each listener's security settings, and chooses the inter-broker listener.
 
-    That is the one that `inter.broker.listener.name` names, or else the first with
-    `security.inter.broker.protocol`, or else the first.
+    The inter-broker listener is the one named by `inter.broker.listener.name`. If that is unset, it
+    is the first listener with the protocol `security.inter.broker.protocol`, or the first of all.
 
     Raises:
         InvalidConfigurationError: Names the key and the remedy, and never a secret.
@@ -145,6 +145,7 @@ def parse_security(
         super_users=_super_users(values["super.users"]) if authorizes else frozenset(),
         inter_broker=candidates[0],
         client_auth=values["ssl.client.auth"],
+        # Brokers get a port of their own only without security and without a chosen listener.
         opens_extra_port=not (enabled or values[key] or protocol),
         mechanism=_inter_broker_mechanism(candidates[0]),
     )
@@ -175,25 +176,26 @@ def _check_supported(
     controller_prefixes = tuple(f"listener.name.{name.lower()}." for name in controller_names)
     for key, value in properties.items():
         lowered = key.lower()
+        # Empty values, the settings of Kafka's controller listeners and a few others do no harm.
         if not value or lowered.startswith(controller_prefixes) or _HARMLESS.search(key):
             continue
-        if layers_in_use and listener_of(key) not in (None, *protocols):
+        is_for_missing_listener = listener_of(key) not in (None, *protocols)
+        if layers_in_use and is_for_missing_listener:
             raise invalid_setting(key, f"the listeners are {', '.join(protocols).lower()}")
-        if "sasl" in layers_in_use and re.fullmatch(
-            r"(listener\.name\.[^.]+\.)?sasl\.jaas\.config", key
-        ):
+        lacks_mechanism = re.fullmatch(r"(listener\.name\.[^.]+\.)?sasl\.jaas\.config", key)
+        if "sasl" in layers_in_use and lacks_mechanism:
             raise invalid_setting(
                 key, "rename it to listener.name.<listener>.<mechanism>.sasl.jaas.config"
             )
         if key not in unknown:
             continue
+        # `_SWITCHES` are the keys that turn a protection on, which a typo would leave off.
         if close_matches := difflib.get_close_matches(lowered, _SWITCHES, cutoff=0.9):
             raise invalid_setting(key, f"rename it to {close_matches[0]}")
         # A key belongs to a layer if that is one of its first two words after any listener prefix.
         words = re.sub(r"^listener\.name\.[^.]+\.", "", lowered).split(".")
-        if (layers_in_use & set(words[:2]) and words[0] != "zookeeper") or _UNSUPPORTED.search(
-            lowered
-        ):
+        is_of_used_layer = words[0] != "zookeeper" and not layers_in_use.isdisjoint(words[:2])
+        if is_of_used_layer or _UNSUPPORTED.search(lowered):
             raise invalid_setting(
                 key,
                 "this security setting is not supported; correct or remove it (docs/secure/kafka-security.md)",
@@ -213,6 +215,7 @@ def _listener(
             values[definition.name] = definition.parse(properties[key], key)
 
     def invalid(key: str, remedy: str) -> InvalidConfigurationError:
+        """Returns the error for a setting, under the listener's own key if the file has that."""
         return invalid_setting(prefix + key if prefix + key in properties else key, remedy)
 
     mapper = PrincipalMapper("DEFAULT")
@@ -309,7 +312,9 @@ def _inter_broker_mechanism(listener: ListenerSecurity) -> str | None:
             key, mechanism, f"listener {listener.name} enables {', '.join(listener.jaas)}"
         )
     key = "aquifer.sasl.inter.broker.user"
-    if bool(listener.values[key]) == ("username" in listener.jaas[mechanism]):
+    has_user_setting = bool(listener.values[key])
+    has_jaas_login = "username" in listener.jaas[mechanism]
+    if has_user_setting == has_jaas_login:  # Both are given, or neither.
         raise invalid_setting(
             key,
             f"brokers need one login on listener {listener.name}; set either this key, or username and"

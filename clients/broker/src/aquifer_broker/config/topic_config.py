@@ -58,7 +58,7 @@ def validate_topic_configs(
             large.
     """
     given = {key: value for key, value in configs.items() if value is not None}
-    if before is None:
+    if before is None:  # A new topic.
         check_not_internal(given)
         given = dict(with_diskless_default(given))
     default_values = {
@@ -78,7 +78,8 @@ def validate_topic_configs(
         raise refusal(DISKLESS_ENABLE, "true", remedy)
     for key in given.keys() & TOPIC_DEFINITIONS.keys():
         is_new = given[key] != (before or {}).get(key)
-        if is_new and (doc := TOPIC_DEFINITIONS[key].doc).startswith("No effect"):
+        doc = TOPIC_DEFINITIONS[key].doc
+        if is_new and doc.startswith("No effect"):
             logger.warning("topic_config_without_effect", key=key, reason=doc)
     warn_of_unused(given, before or {})
     return config
@@ -110,21 +111,18 @@ def effective_log_config(
     - If only the broker's default asks for compaction, the topic stays tiered, because its remote
       data would otherwise be lost.
 
-    A fallback never deletes what the topic may be meant to keep: it pauses expiration instead.
-    Expiration is also paused if the topic relies on one of the cluster's defaults (`of_cluster`)
-    that brokers dispute, or that this broker does not share, as before it registers.
+    A fallback must not delete records that the topic may be meant to keep, so expiration is paused
+    whenever the intended retention is uncertain. That includes a topic that relies on one of the
+    cluster's defaults (`of_cluster`) on which the brokers do not agree.
     """
     config, is_converting = defaults, conversion_of(configs) is not None
+    # A compacted topic is not diskless until its conversion has ended.
     stays_classic = is_converting_compacted(configs)
     pauses_expiration = any(
-        (
-            default.dispute
-            or default.value != default_text(getattr(defaults, default.key.replace(".", "_"), None))
-        )
-        and relies_on(default.key, configs, of_cluster)
+        _is_in_doubt(default, defaults) and relies_on(default.key, configs, of_cluster)
         for default in of_cluster
     )
-    if is_being_copied(configs):
+    if is_being_copied(configs):  # A link copies the topic from another cluster.
         config = replace(config, is_linked=True)
     implied = implied_configs(configs)
     configs = {key: configs[key] for key in TOPIC_DEFINITIONS if key in configs}
@@ -135,7 +133,8 @@ def effective_log_config(
             logger.warning(
                 "topic_config_ignored", key=key, value=shortened(value), error=str(error)
             )
-            pauses_expiration |= key in _DECIDE_EXPIRATION
+            if key in _DECIDE_EXPIRATION:
+                pauses_expiration = True
     if is_converting:
         config = replace(config, is_converting=True)
     if stays_classic:
@@ -146,10 +145,23 @@ def effective_log_config(
             configs=dict(configs),
             remedy="set cleanup.policy=delete on the topic to apply retention",
         )
-        pauses_expiration |= not config.delete
-        # `delete` with expiration paused still removes the local copies of remote segments.
+        # The policy becomes `delete`, so that the local copies of remote segments are removed. If
+        # the broker's default was only `compact`, the records themselves must not expire.
+        if not config.delete:
+            pauses_expiration = True
         config = replace(config, cleanup_policy=LogConfig().cleanup_policy)
     elif config.remote_storage_enable and not config.tiered:
         logger.warning("compacted_topic_not_tiered", configs=dict(configs))
         config = replace(config, remote_storage_enable=False)
     return replace(config, aquifer_expiration_paused=True) if pauses_expiration else config
+
+
+def _is_in_doubt(default: ClusterDefault, own_defaults: LogConfig) -> bool:
+    """Whether the brokers dispute a cluster default, or this broker's own default differs from it.
+
+    This broker's default can differ without a dispute, for example before it has registered.
+    """
+    if default.dispute:
+        return True
+    own_value = getattr(own_defaults, default.key.replace(".", "_"), None)
+    return default.value != default_text(own_value)

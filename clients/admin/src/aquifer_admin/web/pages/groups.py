@@ -25,14 +25,15 @@ async def _groups(request: web.Request) -> web.Response:
     queries = request.app[SITE].queries
     groups, template_values = await _cluster(request)
     search = request.query.get("search", "").strip()
-    # While the clusters are unknown, their pending or failed reading stands in for that of the ids.
-    ids = template_values["clusters"] if groups is None else await queries.group_ids(groups)
-    all_ids, wanted = (ids.value if groups else None) or (), search.casefold()
-    page = page_of(
-        request,
-        [group_id for group_id in all_ids if wanted in group_id.casefold()],
-        _GROUPS_PER_PAGE,
-    )
+    matching_ids: list[str] = []
+    if groups is None:
+        # The query for the clusters is pending or has failed, and the page shows that instead.
+        ids = template_values["clusters"]
+    else:
+        ids = await queries.group_ids(groups)
+        wanted = search.casefold()
+        matching_ids = [group_id for group_id in ids.value or () if wanted in group_id.casefold()]
+    page = page_of(request, matching_ids, _GROUPS_PER_PAGE)
     rows = await queries.group_rows(groups, page.rows) if groups and page.rows else None
     return await render_with_outage(
         request, "groups.html", ids=ids, search=search, page=page, rows=rows, **template_values
@@ -47,9 +48,10 @@ async def _group(request: web.Request) -> web.Response:
     search = request.query.get("topic", "").strip()
     page_number = whole_number(request.query.get("page", "1"), "page")
     groups, template_values = await _cluster(request)
-    # While the clusters are unknown, their pending or failed reading stands in for the group's.
-    detail = template_values["clusters"]
-    if groups is not None:
+    if groups is None:
+        # The query for the clusters is pending or has failed, and the page shows that instead.
+        detail = template_values["clusters"]
+    else:
         detail = await request.app[SITE].queries.group(groups, group_id, search, page_number)
     if isinstance(detail.error, RemoteResourceNotFoundError):
         raise detail.error

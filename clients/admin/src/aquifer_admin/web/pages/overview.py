@@ -34,11 +34,13 @@ async def read(queries: Queries) -> dict[str, Any]:
     )
     has_no_nodes = brokers.value is not None and not brokers.value.has_nodes
     kafka_clusters = usage.value.extents.clusters.of_kafka if usage.value else ()
+    # Findings come from `checked_services`, and the page lists `services`.
     checked_services = services.value or []
     if services.value and await queries.read_replica():
         checked_services = [service for service in services.value if service.role is Role.METADATA]
         services = replace(services, value=checked_services)
     elif services.value and has_no_nodes:
+        # Stopped managers are marked as not needed. With Apache Kafka, they are not listed at all.
         checked_services = without_nodes(services.value)
         shown = [
             row
@@ -49,21 +51,21 @@ async def read(queries: Queries) -> dict[str, Any]:
     with_brokers = (view for view in kafka_clusters if view.snapshot.brokers)
     kafka_loads = {view.kafka_cluster_id: await view.broker_loads() for view in with_brokers}
     node_loads = brokers.value.loads if brokers.value else ()
+    all_loads = chain(node_loads, *kafka_loads.values())
+    max_partitions = max((load.replicas + load.homes for load in all_loads), default=0)
+    traffic = current_traffic(usage)
     return {
         "zones": _by_zone(node_loads),
         "kafka_zones": {
             cluster_id: _by_zone(cluster_loads) for cluster_id, cluster_loads in kafka_loads.items()
         },
-        "max_partitions": max(
-            (load.replicas + load.homes for load in chain(node_loads, *kafka_loads.values())),
-            default=0,
-        ),
+        "max_partitions": max_partitions,
         "services": services,
         "health": health,
         "brokers": brokers,
         "wal": wal,
         "usage": usage,
-        "traffic": (traffic := current_traffic(usage)),
+        "traffic": traffic,
         "is_measuring": traffic is not None and traffic.is_pending,
         "plots": usage.current.value.plots if usage.current.value else None,
         "has_no_nodes": has_no_nodes,

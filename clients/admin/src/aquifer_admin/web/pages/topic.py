@@ -45,11 +45,11 @@ async def _topic(request: web.Request) -> web.Response:
         return await replica_page(request, replica)
     wanted_id = request.query.get("id")
     usage = await queries.usage()
-    source: Reading[Any] = usage
-    same_name = (
-        [topic for topic in usage.value.extents.topics if topic.name == name] if usage.value else []
-    )
-    if usage.value and not any(wanted_id in (None, topic.topic_id) for topic in same_name):
+    source: Reading[Any] = usage  # The reading that the topic comes from.
+    known_topics = usage.value.extents.topics if usage.value else ()
+    same_name = [topic for topic in known_topics if topic.name == name]
+    is_in_usage = any(wanted_id in (None, topic.topic_id) for topic in same_name)
+    if usage.value and not is_in_usage:
         source = await queries.topics_named(name)
         same_name = list(source.value.topics) if source.value else []
     if source.error is not None:
@@ -60,6 +60,7 @@ async def _topic(request: web.Request) -> web.Response:
     costs = usage.value.costs if usage.value else None
     cost = costs and next((costed for costed in costs.topics if costed.extents is topic), None)
     traffic = current_traffic(usage)
+    # The page reloads itself while the topic's write rate needs a later reading.
     is_measuring = traffic is not None and (
         source is not usage or topic.topic_id in traffic.pending
     )
@@ -106,30 +107,36 @@ async def _partitions(
     segment_id = KafkaUuid.parse(text) if (text := request.query.get("segment")) else None
     where = TopicIdPartition(KafkaUuid.parse(topic.topic_id), topic.name, number)
     cluster, info = topic.cluster, topic.layout
-    topic_values, positions, why, segments, history = await asyncio.gather(
-        _state(queries, topic),
+    has_segment_metadata = not topic.why_segments_unknown
+    positions_query = (
         queries.positions(cluster, info)
         if cluster and info and topic.has_settings
-        else _not_asked(),
-        queries.why(cluster, where, offset) if cluster and _is_tiered(topic) else _not_asked(),
-        _not_asked() if topic.why_segments_unknown else queries.segments(where),
+        else _not_asked()
+    )
+    why_query = (
+        queries.why(cluster, where, offset) if cluster and _is_tiered(topic) else _not_asked()
+    )
+    segments_query = queries.segments(where) if has_segment_metadata else _not_asked()
+    history_query = (
         queries.history(RemoteLogSegmentId(where, segment_id))
-        if segment_id and not topic.why_segments_unknown
-        else _not_asked(),
+        if segment_id and has_segment_metadata
+        else _not_asked()
+    )
+    topic_values, positions, why, segments, history = await asyncio.gather(
+        _state(queries, topic), positions_query, why_query, segments_query, history_query
     )
     outage = topic_values["outage"]
     if why and why.value:
-        # Whether an offset can be read is not claimed before the services' state is known.
+        # An outage changes whether an offset can be called readable, so the explanations stay
+        # pending until the services' state is known.
         rows = shown_explanations(why.value, topic.kind, has_outage=bool(outage.value))
         why = Reading(is_pending=True) if outage.is_missing else replace(why, value=rows)
     positions_by_partition = defaultdict(list)
     if positions and positions.value:
         for position in positions.value.offsets:
             positions_by_partition[position.partition].append(position)
-    # Reversed, so that the newest segments come first.
-    segment_page = page_of(
-        request, ((segments and segments.value) or [])[::-1], _SEGMENTS_PER_PAGE, "segment_page"
-    )
+    newest_first = segments.value[::-1] if segments and segments.value else []
+    segment_page = page_of(request, newest_first, _SEGMENTS_PER_PAGE, "segment_page")
 
     return {
         **topic_values,
@@ -149,19 +156,24 @@ async def _partitions(
 async def _state(queries: Queries, topic: TopicExtents) -> dict[str, Any]:
     """Reads what concerns the whole topic: its settings, its conversion, and what is down."""
     cluster, topic_info = topic.cluster, topic.layout
-    settings, conversion, outage, coordinator_errors = await asyncio.gather(
+    settings_query = (
         queries.settings(cluster, topic_info)
         if cluster and topic_info and topic.has_settings
-        else _not_asked(),
+        else _not_asked()
+    )
+    conversion_query = (
         queries.conversion(topic_info)
         if topic_info and conversion_of(topic_info.configs)
-        else _not_asked(),
-        queries.outage(),
-        queries.coordinator_outage(
-            cluster, {partition.shard for partition in topic_info.partitions}
-        )
+        else _not_asked()
+    )
+    # A coordinated topic also depends on the batch coordinators of its partitions' shards.
+    coordinators_query = (
+        queries.coordinator_outage(cluster, {info.shard for info in topic_info.partitions})
         if cluster and topic_info and topic.kind is Kind.COORDINATED
-        else _not_asked(),
+        else _not_asked()
+    )
+    settings, conversion, outage, coordinator_errors = await asyncio.gather(
+        settings_query, conversion_query, queries.outage(), coordinators_query
     )
     if coordinator_errors:
         outage = replace(outage, value=[*(outage.value or ()), *coordinator_errors])

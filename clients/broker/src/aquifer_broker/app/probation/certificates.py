@@ -38,12 +38,16 @@ def certificate_terms(listener: str, tls: ListenerTls, host: str, client_auth: s
     chain = list(_certificates(stores.certificates or b""))
     trusted = list(_certificates(stores.authorities or stores.trust.pem.encode()))
     trusting_own_certificate = new_context(ca_pem=ssl.DER_cert_to_PEM_cert(tls.certificate))
+    # The chain's CA is the issuer of its last certificate. The chain is empty if it is unreadable.
     stated = {Offer(listener, Kind.AUTHORITY, _issuer(top)) for top in chain[-1:]}
+    # Another broker may name a CA with or without the id of its key, so both forms are honoured.
     honoured = {
         Offer(listener, Kind.AUTHORITY, name)
         for certificate in (*chain, *trusted)
         for name in (_issuer(certificate), _subject(certificate), _name(certificate.subject, None))
     }
+    # A client that trusts the certificate itself checks only its dates and its host (VALID). A
+    # client with the listener's trust store also checks its chain (TRUSTED).
     for kind, context in (
         (Kind.VALID, trusting_own_certificate),
         (Kind.TRUSTED, tls.client_context()),

@@ -33,7 +33,9 @@ class OwnAddresses:
     def __init__(self, tls: Mapping[str, ListenerTls]) -> None:
         self.reached: set[str] = set()
         self._tls = tls
+        # By listener, the mark of the probe in flight, and the event that its arrival sets.
         self._awaited: dict[str, tuple[bytes, asyncio.Event]] = {}
+        # For `check_now_and_then`: the next pause, and the monotonic time of the next probes.
         self._pause_s = _FIRST_PAUSE_S
         self._due_s = 0.0
 

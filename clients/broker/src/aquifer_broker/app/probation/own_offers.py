@@ -36,6 +36,7 @@ class OwnOffers:
         not required of other brokers.
         """
         stated = sorted(self._terms(reached).stated)
+        # The listeners themselves are in the registration already, as its endpoints.
         texts = [offer.text for offer in stated if offer.kind is not Kind.LISTENER]
         texts = [text for text in texts if len(text) <= _MAX_OFFER_BYTES and _is_plain(text)]
         running_totals = accumulate(map(len, texts))

@@ -64,11 +64,14 @@ class Probation:
         self._peer = peer
         self._standing = Standing()
         self._addresses = OwnAddresses(security.tls)
+        # `begin` sets the advertised endpoints, their offers and the lease.
         self._endpoints: Sequence[Endpoint] = ()
         self._offers = OwnOffers(security, ())
         self._lease: BrokerLease | None = None
+        # The result of the last comparison of users, if any, and the monotonic time of the next.
         self._user_differences: Sequence[str] | None = None
         self._comparison_due_s = 0.0
+        # Set once this broker is known to differ, or is allowed to take work.
         self._has_verdict = asyncio.Event()
         view.on_change(self._changed)
 
@@ -90,19 +93,20 @@ class Probation:
         await self._review()
 
     async def until_judged(self) -> None:
-        """Waits briefly for the verdict on this broker, and then until the cluster view shows it.
+        """Waits briefly until it is decided whether this broker may take work.
 
-        The verdict may come only after the registration, which the comparison of users needs.
+        The comparison of users needs a registered broker, so a broker may register as withdrawn and
+        be cleared only afterwards. This then also waits until the view shows that it has returned.
         """
 
-        def is_shown() -> bool:
+        def view_shows_verdict() -> bool:
             own = self._view.brokers.get(self._node_id)
             return self._standing.is_held_back or own is None or not own.is_withdrawn
 
         if not self._has_verdict.is_set():
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._has_verdict.wait(), _VERDICT_S)
-            await self._view.wait_until(is_shown, _VERDICT_S)
+            await self._view.wait_until(view_shows_verdict, _VERDICT_S)
 
     def takes(self, frame: memoryview, client: Client) -> bool:
         """Returns True if a request is this broker's probe of its own address, which must not be dispatched.
@@ -130,10 +134,8 @@ class Probation:
         if standing.is_established:
             await self._addresses.check_now_and_then(self._endpoints)
         else:
-            others, previous_differences = (
-                self._view.live_brokers(but=self._node_id),
-                standing.differences,
-            )
+            others = self._view.live_brokers(but=self._node_id)
+            previous_differences = standing.differences
             differences = await self._differences(list(filter(offers.is_established, others)))
             standing.judge(others, differences, time.monotonic())
             if standing.differences and standing.differences != previous_differences:
@@ -141,7 +143,7 @@ class Probation:
             elif previous_differences and not standing.differences:
                 logger.info("broker_no_longer_differs")
             if standing.is_established:
-                self.loop.wake()
+                self.loop.wake()  # The next run probes the remaining addresses without delay.
         self._announce()
 
     def _announce(self) -> None:
@@ -159,8 +161,8 @@ class Probation:
     async def _differences(self, established: Sequence[BrokerInfo]) -> Sequence[str] | None:
         """Returns a clause for each thing that all `established` brokers offer and this one lacks.
 
-        Users are compared only if no offer is missing, and once this broker is registered. The
-        result is None while that comparison has none.
+        If no offer is missing, the brokers' users are compared too. That needs this broker to be
+        registered, and another broker to answer. Until then the result is None, for unknown.
         """
         required = offers.common_offers(established)
         must_be_reachable = {offer.listener for offer in required if offer.kind is Kind.REACHABLE}
@@ -171,7 +173,8 @@ class Probation:
             return offers.lacks(missing)
         if not any(offer.kind is Kind.USERS for offer in required):
             return ()
-        if self._view.broker_epoch >= 0 and time.monotonic() >= self._comparison_due_s:
+        is_registered = self._view.broker_epoch >= 0
+        if is_registered and time.monotonic() >= self._comparison_due_s:
             await self._compare_users(established)
         return self._user_differences
 
@@ -185,6 +188,7 @@ class Probation:
         witnesses = random.sample(established, min(len(established), _WITNESSES))
         answers = await asyncio.gather(*(self._ask(broker.broker_id) for broker in witnesses))
         self._comparison_due_s = time.monotonic() + _COMPARISON_PAUSE_S
+        # An answer is a set of the (listener, user) that this broker lacks, a refusal, or None.
         if lacking_per_witness := [answer for answer in answers if isinstance(answer, set)]:
             users_by_listener: dict[str, list[str]] = {}
             for listener, name in sorted(set.intersection(*lacking_per_witness)):

@@ -48,7 +48,9 @@ class Standing:
         self.is_held_back = True
         self.differences: Sequence[str] = ()
         self.has_had_client = False
+        # The most established brokers seen at once; infinite if this broker started without any.
         self._peak_established = 0.0
+        # The monotonic time at which the established brokers vanished while this one differed.
         self._last_differed_s = -inf
 
     def serve_unjudged(self) -> None:
@@ -67,24 +69,36 @@ class Standing:
         """
         established_count = sum(map(is_established, others))
         self._peak_established = max(self._peak_established, established_count)
-        if self.is_established or (established_count and differences is None):
+        if self.is_established:
             return
         if not established_count:
-            # There is nobody to compare with. A broker that differed waits for their return.
-            if self.differences:
-                self._last_differed_s, self.has_had_client = now_s, False
-            if not self._peak_established:
-                # Brokers that start together have no seniority. An infinite peak lets a majority
-                # take over below, without the established brokers having become fewer.
-                self._peak_established = inf
-            self.differences, self.is_held_back = (), False
-            self.is_established = (
-                self.has_had_client and now_s >= self._last_differed_s + _ABSENCE_S
-            )
+            self._judge_without_established(now_s)
+            return
+        if differences is None:
             return
         self.differences = differences or ()
         self.is_established = not differences
         # The 1 is this broker.
         differing_count = 1 + sum(bool(other.differences) for other in others)
-        is_taking_over = established_count < min(differing_count, self._peak_established)
+        # In the second half of a rolling restart, the differing brokers outnumber the established
+        # ones, and the established ones have become fewer.
+        is_taking_over = (
+            differing_count > established_count and established_count < self._peak_established
+        )
         self.is_held_back = not (self.is_established or is_taking_over)
+
+    def _judge_without_established(self, now_s: float) -> None:
+        """Lets this broker serve while no established broker is alive to compare it with.
+
+        It becomes established once a client has used it. If it differed from the established
+        brokers, they may only be restarting, so it also waits `_ABSENCE_S` for their return.
+        """
+        if self.differences:
+            self._last_differed_s, self.has_had_client = now_s, False
+        if not self._peak_established:
+            # Among brokers that start together, the first to get a client must not overrule the
+            # rest. With an infinite peak, a differing majority serves even though the established
+            # brokers have not become fewer.
+            self._peak_established = inf
+        self.differences, self.is_held_back = (), False
+        self.is_established = self.has_had_client and now_s >= self._last_differed_s + _ABSENCE_S

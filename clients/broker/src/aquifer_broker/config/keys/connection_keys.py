@@ -113,7 +113,8 @@ def parse_connection_limits(
     rates: dict[str, int] = {}
     for key, text in properties.items():
         if (listener := limited_listener(key)) and (definition := listener_limit_definition(key)):
-            (rates if key.endswith(_RATE) else connections)[listener] = definition.parse(text)
+            limits_by_listener = rates if key.endswith(_RATE) else connections
+            limits_by_listener[listener] = definition.parse(text)
     return ConnectionLimits(
         connections=values[_CONNECTIONS],
         per_address=values[_PER_IP],

@@ -175,9 +175,11 @@ def check_group_configs(configs: Mapping[str, str], broker: Mapping[str, Any]) -
         if name not in GROUP_DEFINITIONS:
             raise refusal(name, text, f"the group configs are {', '.join(GROUP_DEFINITIONS)}")
         value = group_value(name, configs, broker)
-        low, high = _limit_key(name, "min"), _limit_key(name, "max")
-        if name in _BOUNDED and (remedy := between(broker[low], broker[high])(value)):
-            raise refusal(name, text, f"{remedy} ({low}, {high})")
+        if name in _BOUNDED:
+            low, high = _limit_key(name, "min"), _limit_key(name, "max")
+            check_range = between(broker[low], broker[high])
+            if remedy := check_range(value):
+                raise refusal(name, text, f"{remedy} ({low}, {high})")
     for kind in ("consumer", "share"):
         name = f"{kind}.heartbeat.interval.ms"
         interval_ms = group_value(name, configs, broker)

@@ -39,7 +39,7 @@ def uniform(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
     """
     owners = {partition: member for member, owned in previous.items() for partition in owned}
     load = dict.fromkeys(subscriptions, 0)
-    pools = []
+    pools = []  # For each pool: its partitions by member, and the partitions without an owner.
     for members, partitions in _pools(subscriptions).items():
         held: dict[str, list[PartitionKey]] = {member: [] for member in members}
         unowned = []
@@ -52,15 +52,18 @@ def uniform(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
         pools.append((held, unowned))
     # The pools with the fewest subscribers go first, because they leave the least choice.
     for held, unowned in sorted(pools, key=lambda pool: len(pool[0])):
-        lightest = sorted((load[member], member) for member in held)
+        lightest = sorted((load[member], member) for member in held)  # A sorted list is a heap.
         for partition in unowned:
-            member = lightest[0][1]
+            _, member = lightest[0]
             held[member].append(partition)
             load[member] += 1
             heapq.heapreplace(lightest, (load[member], member))
+    # A move in one pool changes the loads in the others, so the pools are balanced repeatedly. A
+    # round visits each member of each pool, and the total of those steps is limited.
     steps_per_round = 1 + sum(len(held) for held, _ in pools)
     for _ in range(1 + _MAX_BALANCING_STEPS // steps_per_round):
-        if not sum(_balance(held, load) for held, _ in pools):
+        moves = sum(_balance(held, load) for held, _ in pools)
+        if not moves:
             break
     assignment: Assignment = {member: set() for member in load}
     for held, _ in pools:
@@ -101,10 +104,11 @@ def ranges(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
     assignment: Assignment = {member: set() for member in subscriptions}
     for members, partitions in _pools(subscriptions).items():
         for topic_id, numbers in by_topic(partitions).items():
+            # Each member gets `size` partitions, and the first `extra` members get one more.
             size, extra = divmod(len(numbers), len(members))
             for index, member in enumerate(members[: len(numbers)]):
                 start = index * size + min(index, extra)
-                end = start + size + (index < extra)
+                end = start + size + (1 if index < extra else 0)
                 assignment[member].update((topic_id, number) for number in numbers[start:end])
     return assignment
 
@@ -121,11 +125,12 @@ def simple(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
 
 
 def _pools(subscriptions: Subscriptions) -> dict[tuple[str, ...], list[PartitionKey]]:
-    """Groups the partitions into pools, and returns each under the tuple of the members that subscribe to it.
+    """Groups the partitions into pools, and returns each pool under the tuple of its subscribers.
 
-    Members with equal subscriptions share one object, so its `id` stands for all of them, and its
-    topics are visited once.
+    Members with equal subscriptions share one subscription object. The work is done once per
+    object instead of once per member, and `id(topics)` identifies the object.
     """
+    # A subscription is given by its `id`, and a topic by its topic id and partition count.
     members_by_subscription: defaultdict[int, list[str]] = defaultdict(list)
     subscriptions_by_topic: defaultdict[tuple[KafkaUuid, int], list[int]] = defaultdict(list)
     for member, topics in subscriptions.items():
@@ -133,28 +138,24 @@ def _pools(subscriptions: Subscriptions) -> dict[tuple[str, ...], list[Partition
             for topic in topics.items():
                 subscriptions_by_topic[topic].append(id(topics))
         members_by_subscription[id(topics)].append(member)
-    partitions_by_subscriptions: defaultdict[tuple[int, ...], list[PartitionKey]] = defaultdict(
-        list
-    )
+    # Topics that are in the same subscriptions form one pool.
+    pool_by_subscriptions: defaultdict[tuple[int, ...], list[PartitionKey]] = defaultdict(list)
     for (topic_id, count), subscription_ids in subscriptions_by_topic.items():
-        partitions_by_subscriptions[tuple(subscription_ids)].extend(
+        pool_by_subscriptions[tuple(subscription_ids)].extend(
             (topic_id, number) for number in range(count)
         )
     member_order = {member: position for position, member in enumerate(subscriptions)}
-    pools = {
-        tuple(
-            sorted(
-                chain.from_iterable(map(members_by_subscription.__getitem__, subscription_ids)),
-                key=member_order.__getitem__,
-            )
-        ): pool
-        for subscription_ids, pool in partitions_by_subscriptions.items()
-        if pool
-    }
-    # Interleaves the topics, so that moving the tail of a list spreads each of them.
-    return {
-        members: sorted(pool, key=lambda partition: partition[1]) for members, pool in pools.items()
-    }
+    pools: dict[tuple[str, ...], list[PartitionKey]] = {}
+    for pool_subscriptions, pool in pool_by_subscriptions.items():
+        if not pool:
+            continue
+        member_lists = [members_by_subscription[key] for key in pool_subscriptions]
+        subscribers = chain.from_iterable(member_lists)
+        members = tuple(sorted(subscribers, key=member_order.__getitem__))
+        # Sorting by partition number interleaves the topics. Balancing moves partitions from the
+        # end of a member's list, and so spreads every topic over the members.
+        pools[members] = sorted(pool, key=lambda partition: partition[1])
+    return pools
 
 
 ASSIGNORS: Final[Mapping[str, Callable[[Subscriptions, Assignment], Assignment]]] = {
