@@ -98,7 +98,9 @@ class UnifiedCoordinator(GroupCoordinator):
         placement.on_moved(self._cache.drop)
 
     async def check_id(self, group_id: str) -> None:
-        """Refuses an id that is too long, unless a group was stored under it before there was a limit.
+        """Refuses a group id that is too long, unless a group or offsets exist under it.
+
+        Versions without the limit may have stored such an id, and its group must stay usable.
 
         Raises:
             GroupLimitError: INVALID_GROUP_ID.
@@ -107,7 +109,9 @@ class UnifiedCoordinator(GroupCoordinator):
         size_bytes = stored_id_bytes(group_id)
         if size_bytes <= GROUP_ID.most or self.get(group_id) is not None:
             return
-        is_stored = len(group_id) <= MAX_STORED_ID_LENGTH and (
+        could_be_stored = len(group_id) <= MAX_STORED_ID_LENGTH
+        # The store reports version 0 for a group that it does not have.
+        is_stored = could_be_stored and (
             await self.offsets.has_offsets(group_id) or (await self.states.get(group_id)).version
         )
         if not is_stored:
@@ -140,7 +144,8 @@ class UnifiedCoordinator(GroupCoordinator):
                 if group := (await self._cache.load(group_id)).group:
                     groups[group_id] = group
             except GroupRefusedError:
-                # Other brokers' groups are skipped. One of this broker's was dropped while loading.
+                # A group of another broker is skipped. If the group is this broker's, its cache
+                # entry was dropped during the load, and the result would be incomplete.
                 if not self._placement.refusal(group_id):
                     raise UnavailableError("a group is being read again; retry") from None
         return groups
@@ -172,7 +177,8 @@ class UnifiedCoordinator(GroupCoordinator):
         topics = frozenset(group.subscribed_topics()) if is_resolved else None
         empty_since_ms = group.empty_since_ms
         if not group.members and empty_since_ms is None and entry.is_dirty:
-            empty_since_ms = self._clock.now_ms()  # The write that records it is about to start.
+            # The group has just become empty. Its time is only set when the change is stored.
+            empty_since_ms = self._clock.now_ms()
         return GroupUsage(group.kind, group.kind, not group.members, empty_since_ms, topics)
 
     async def require(self, group_id: str, kind: GroupType) -> HeartbeatGroup:
@@ -194,7 +200,7 @@ class UnifiedCoordinator(GroupCoordinator):
         Returns:
             The member's epoch, and its assignment, or None if the member already has that.
         """
-        # This reference keeps a new pattern alive until the entry has it.
+        # Patterns are cached weakly. This variable keeps a new one alive until the entry holds it.
         pattern = self._patterns.pattern(request.regex) if request.regex else None
         if request.epoch < JOIN_EPOCH:  # A member that leaves needs no regex resolved.
             entry = await self._entry(group_id)
@@ -210,11 +216,13 @@ class UnifiedCoordinator(GroupCoordinator):
             raise _not_found(kind)
         try:
             self._observe_matches(entry, group, request.regex)
-            settings, reserve = self._refresh(group_id, group), partial(self._reserve, entry, group)
+            settings = self._refresh(group_id, group)
+            reserve = partial(self._reserve, entry, group)
             result = group.heartbeat(request, settings, self._now_ms(), reserve)
+            # A new group enters the cache only here, after the join has been accepted.
             self._install(entry, group)
         finally:
-            # This drops the request's regex again, unless a member has it by now.
+            # Keep only the matches of the members' regexes, and not those of a refused request.
             self._observe_matches(entry, group, None)
             await self._cache.save(entry)
         return result
@@ -229,9 +237,9 @@ class UnifiedCoordinator(GroupCoordinator):
         )
         if group.kind is not GroupType.SHARE:
             raise _not_found(GroupType.SHARE)
-        self._reserve(entry, group, 0)
+        self._reserve(entry, group, 0)  # Raises if a new group does not fit in memory.
         self._refresh(group_id, group)
-        self._install(entry, group)
+        self._install(entry, group)  # Puts a new group into the cache.
         await self._cache.save(entry)
         async with self._cache.while_empty(entry):
             await self.states.reset_shares(group_id, states, self._placement.coordination(group_id))
@@ -239,19 +247,11 @@ class UnifiedCoordinator(GroupCoordinator):
     async def expire_members(self) -> None:
         """Removes members that have timed out, and computes delayed assignments. A supervised loop runs it.
 
-        It also stores the changes that no request has stored, as of a classic group that a timer
-        emptied or whose write failed. And it evicts old or surplus cache entries of ids that have
-        no group.
+        It also stores the changes that no request has stored. For example, a timer may have emptied
+        a classic group, or a write may have failed.
         """
         now_ms, entries = self._now_ms(), tuple(self._cache.entries.values())
-        without_group = [
-            entry
-            for entry in entries
-            if not (entry.group or self.get(entry.group_id) or entry.lock.locked())
-        ]
-        for newer_count, entry in enumerate(reversed(without_group)):
-            if newer_count >= _MAX_CACHED_ABSENCES or now_ms - entry.used_ms > _ABSENCE_CACHED_MS:
-                self._cache.discard(entry)
+        self._evict_entries_without_group(entries, now_ms)
         due = [entry for entry in entries if self._is_due(entry, now_ms)]
         async for entry in in_turns(due):
             if group := entry.group:
@@ -265,7 +265,21 @@ class UnifiedCoordinator(GroupCoordinator):
                 with suppress(GroupRefusedError):
                     await self._cache.save(entry)
             except GroupLimitError as error:
-                limit_code(entry.group_id, error)
+                limit_code(entry.group_id, error)  # Logs that the group is too large to store.
+
+    def _evict_entries_without_group(self, entries: Sequence[Entry], now_ms: int) -> None:
+        """Evicts the cache entries of ids that have no group, if they are old or too many.
+
+        `entries` has the oldest first. An entry that is locked is in use, and stays.
+        """
+        without_group = [
+            entry
+            for entry in entries
+            if not (entry.group or self.get(entry.group_id) or entry.lock.locked())
+        ]
+        for newer_count, entry in enumerate(reversed(without_group)):
+            if newer_count >= _MAX_CACHED_ABSENCES or now_ms - entry.used_ms > _ABSENCE_CACHED_MS:
+                self._cache.discard(entry)
 
     def _is_due(self, entry: Entry, now_ms: int) -> bool:
         """Whether the expiry loop has something to do for a group."""
@@ -360,6 +374,7 @@ class UnifiedCoordinator(GroupCoordinator):
             return super().leave(group_id, members)
         codes = []
         for identity in members:
+            # Without a member id, the member is looked up by its instance id.
             static = None if identity.member_id else group.static_member(identity.group_instance_id)
             try:
                 member = static or group.member(identity.member_id, identity.group_instance_id)
@@ -374,7 +389,7 @@ class UnifiedCoordinator(GroupCoordinator):
         """Deletes an empty group of any type with its offsets, and returns NONE or the error code."""
         if code := await self.load(group_id):
             return code
-        if self.loaded(group_id) is None:
+        if self.loaded(group_id) is None:  # The id has a classic group, or no group.
             return await super().delete(group_id)
         async with self.writing(group_id):
             coordination = self._placement.coordination(group_id)
@@ -383,8 +398,8 @@ class UnifiedCoordinator(GroupCoordinator):
                 await self._cache.delete(entry)
                 await self.delete_offsets(group_id, None, coordination)
                 return ErrorCode.none
-        # Another request has deleted the group meanwhile. The base class waits until the bucket
-        # records that deletion.
+        # Another request deleted the group during the wait for the lock, and may have failed before
+        # it had deleted the offsets. The base class deletes them even if the group is unknown.
         return await super().delete(group_id)
 
     async def _delete_group(self, group_id: str) -> None:
@@ -424,7 +439,8 @@ class UnifiedCoordinator(GroupCoordinator):
         members_regexes = entry.group.regexes() if entry.group else set()
         entry.patterns = tuple(map(self._patterns.pattern, members_regexes))
         patterns = filter(None, (new, *entry.patterns))
-        if outdated := [pattern for pattern in patterns if not self._patterns.is_current(pattern)]:
+        outdated = [pattern for pattern in patterns if not self._patterns.is_current(pattern)]
+        if outdated:
             for pattern in outdated:
                 await self._patterns.resolve(pattern, is_stored=pattern.regex in members_regexes)
             # The entry may have been dropped during the matching.
@@ -432,9 +448,10 @@ class UnifiedCoordinator(GroupCoordinator):
         return entry
 
     def _observe_matches(self, entry: Entry, group: HeartbeatGroup, new_regex: str | None) -> None:
-        """Tells the group which topics its members' regexes and `new_regex` match, as far as that is resolved.
+        """Tells the group which topics match its members' regexes and `new_regex`.
 
-        The entry keeps their patterns, which would otherwise be forgotten.
+        Unresolved regexes are left out. Patterns are cached weakly, so the entry holds on to the
+        patterns of all these regexes.
         """
         regexes = filter(None, {*group.regexes(), new_regex})
         entry.patterns = tuple(map(self._patterns.pattern, regexes))
@@ -449,16 +466,17 @@ class UnifiedCoordinator(GroupCoordinator):
     async def _found_or_new(
         self, group_id: str, entry: Entry, kind: GroupType
     ) -> tuple[Entry, HeartbeatGroup]:
-        """Returns the entry and its consumer or share group, or a new group that is not in the entry yet.
+        """Returns the id's current entry, and the existing consumer or share group or a new one.
 
-        `_install` puts a new group there. A new consumer group takes over the members of a classic
-        group. A share group cannot be created under an id that has a classic group or offsets.
+        A new group is not in the entry until the caller passes it to `_install`. A new consumer
+        group takes over the members of a classic group. A share group cannot be created under an
+        id that has a classic group or offsets.
         """
         if entry.group is None and kind is GroupType.SHARE:
             # The lock waits for commits in progress, which would give the id a classic group.
             async with self.writing(group_id):
                 has_offsets = await self.offsets.has_offsets(group_id)
-            entry = await self._cache.load(group_id)
+            entry = await self._cache.load(group_id)  # The entry may have been dropped meanwhile.
             if has_offsets or self.get(group_id) is not None:
                 raise _not_found(kind)
         if entry.group is not None:
@@ -497,6 +515,7 @@ class UnifiedCoordinator(GroupCoordinator):
         heartbeat = classic_members.as_heartbeat(request, member_id, self._view)
         if identity.group_instance_id is None:
             if not identity.member_id and request.requires_known_member_id:
+                # A new dynamic member is first told its id, and then joins again (KIP-394).
                 return JoinResult(error=ErrorCode.member_id_required, member_id=member_id)
         elif identity.member_id:
             # Raises if the static member is unknown or fenced.
@@ -507,7 +526,7 @@ class UnifiedCoordinator(GroupCoordinator):
             member_id=member_id,
             generation_id=epoch,
             protocol_type=request.protocol_type,
-            protocol_name=request.protocols[0][0],
+            protocol_name=request.protocols[0][0],  # The member's preferred protocol.
         )
 
     def _is_valid_timeout(self, session_timeout_ms: int) -> bool:
@@ -548,7 +567,9 @@ def _check_join(request: JoinRequest) -> None:
 def _code(group_id: str, error: Exception) -> ErrorCode:
     """The error code for a failure.
 
-    Store failures, and a lost race to replace an empty group, get a code that clients retry.
+    Two cases become COORDINATOR_LOAD_IN_PROGRESS, which clients retry. One is a failure of the
+    store, which has no Kafka code. The other is NON_EMPTY_GROUP: a classic join tried to replace an
+    empty consumer group, and another member joined that group first.
     """
     if isinstance(error, GroupLimitError):
         return limit_code(group_id, error)

@@ -25,18 +25,19 @@ class GroupRefusedError(Exception):
 class GroupPlacement:
     """Assigns groups to brokers by rendezvous hash over the serving brokers that this one knows.
 
-    The view may skip short-lived states, such as another broker coordinating briefly, or this one
-    losing its lease. Either leaves a registration with a newer broker epoch, so the groups that
-    hash to that broker are treated as moved, and their local state is dropped. If that registration
-    is removed already, or the view has skipped a withdrawal (`missed_broker`), all groups are
+    A group that is treated as *moved* has its local state dropped. The view may skip short-lived
+    states: another broker may have coordinated a group briefly, or this broker may have lost its
+    lease. Both cases leave a registration with a newer broker epoch, so the groups that hash to the
+    newly registered broker are treated as moved. A change has `missed_broker` set if such a
+    registration is removed already, or if the view has skipped a withdrawal. All groups are then
     treated as moved.
     """
 
     def __init__(self, *, node_id: int, view: ClusterView) -> None:
         self._node_id = node_id
         self._view = view
-        self._broker_epoch = 0
-        self._newest_epoch = 0
+        self._broker_epoch = 0  # Of this broker's current registration.
+        self._newest_epoch = 0  # The highest epoch of any broker, at the last change of brokers.
         self._is_closed = False
         self._listeners: list[Callable[[Moved], None]] = []
         view.on_change(self._brokers_changed)
@@ -94,12 +95,14 @@ class GroupPlacement:
         """Tells the listeners which groups may have had another coordinator since the last change of brokers."""
         if not change.brokers_changed:
             return
-        # A broker that has registered since then may have coordinated groups, even if it is dead.
-        candidates = self._candidates().keys() | {
+        # A broker that has registered since the last change may have coordinated groups, even if it
+        # is dead by now.
+        newly_registered_ids = {
             broker.broker_id
             for broker in self._view.brokers.values()
             if broker.broker_epoch > self._newest_epoch
         }
+        candidates = self._candidates().keys() | newly_registered_ids
         self._newest_epoch = max(
             (broker.broker_epoch for broker in self._view.brokers.values()), default=0
         )

@@ -1,10 +1,12 @@
 """Expires committed offsets (`offsets.retention.minutes`), and deletes empty groups that have none.
 
-An offset is *due* if it is old enough to expire, or its record needs upkeep. The age of a commit
-does not show that it is unused, because consumers of a quiet topic may not commit for weeks, so the
-group's state decides too (see `offsets.expiry`). A deletion is fenced like a commit, and checks the
-age and pending offsets in its own statement, so a concurrent commit wins. A group that moves more
-often than every two checks keeps its offsets.
+An offset is *due* if it is old enough to expire, or if it needs *upkeep*: its topic is deleted, or
+the start of its retention has yet to be recorded. The age of a commit does not show that the offset
+is unused, because consumers of a quiet topic may not commit for weeks. So the group's state decides
+too (see `offsets.expiry`).
+
+A deletion is fenced like a commit, and checks the age and pending offsets in its own statement, so
+a concurrent commit wins. A group that moves more often than every two checks keeps its offsets.
 """
 
 from collections import defaultdict
@@ -55,6 +57,7 @@ class OffsetCleanup:
         self._retention_ms = retention_ms
         self._rejoin_s = rejoin_s
         self._writes = CoordinatedOffsets(offsets=metadata, view=view)
+        # For each group that this broker coordinates, when a pass first found it here.
         self._coordinated_since_s: dict[str, float] = {}
         placement.on_moved(self._note_moved)
 
@@ -72,13 +75,12 @@ class OffsetCleanup:
             return  # This broker's clock has not been checked against the service's yet.
         with_offsets = set(await self._metadata.list_groups())
         with_state = await self._metadata.group_states.group_ids()
-        await self._note_present(
-            {*with_offsets, *with_state, *(group.group_id for group in self._groups.groups())}
-        )
+        in_memory = [group.group_id for group in self._groups.groups()]
+        # This leaves exactly this broker's groups in `_coordinated_since_s`.
+        await self._note_present({*with_offsets, *with_state, *in_memory})
+        all_due = await self._metadata.due_offsets(time_ms, self._retention_ms)
         due: dict[str, list[DueOffsets]] = defaultdict(list)
-        async for offsets in in_turns(
-            await self._metadata.due_offsets(time_ms, self._retention_ms)
-        ):
+        async for offsets in in_turns(all_due):
             due[offsets.group_id].append(offsets)
         async for group_id in in_turns(tuple(self._coordinated_since_s)):
             with suppress(GroupRefusedError, GroupLimitError):
@@ -102,6 +104,7 @@ class OffsetCleanup:
             now_ms=self._clock.now_ms(),
         )
         if self._expects_members(group_id):
+            # The expected members may need the offsets, so nothing expires. Upkeep is still done.
             expiry = replace(expiry, topics=())
         if not expiry.topics and not any(offsets.needs_upkeep for offsets in due):
             return False

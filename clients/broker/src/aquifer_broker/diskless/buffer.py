@@ -69,10 +69,12 @@ class _Account:
     def latest_s(self, deadline_s: float, now_s: float) -> float:
         """Notes a request's deadline, and returns the time at which the request must stop waiting.
 
-        The producer's time-out began when it sent the request, which may have been up to
-        `_WINDOW_REQUESTS` pipelined requests ago. So the earliest of their deadlines counts, less a
-        share for the upload and commit.
+        The broker counts `deadline_s` from when it read the request. A producer that pipelines may
+        have sent the request much earlier, together with up to `_WINDOW_REQUESTS` earlier ones, and
+        its time-out has run since then. So the earliest deadline among those requests applies. A
+        share of the time-out is also kept back for the upload and the commit.
         """
+        # A request that comes after a pause was not pipelined behind the earlier ones.
         if now_s - self.served_s > _PIPELINED_S:
             self.deadlines_s.clear()
         if deadline_s not in self.deadlines_s:
@@ -110,12 +112,14 @@ class WalBuffer:
         self.limited_s = -inf
         self._pace = pace
         self._loop = asyncio.get_running_loop()
+        # The admitted bytes that are not in the store yet, and how many of them are extra bytes.
         self._unstored_bytes = self._extra_bytes = 0
         self._common_position = 0.0
         self._queue: list[_Waiter] = []
         self._accounts: TTLCache[Hashable, _Account] = TTLCache(
             _CONNECTIONS, _CONNECTION_MEMORY_S, self._loop.time
         )
+        # The longest recent wait for the store's limit, and when that wait ended.
         self._longest_wait_s, self._longest_ended_s = 0.0, -inf
 
     @property
@@ -146,11 +150,11 @@ class WalBuffer:
     ) -> Room:
         """Waits for a connection's turn, takes `room`, and returns it with any `extra_bytes` set.
 
-        A cancelled call holds nothing.
+        If the call is cancelled, any room that it was granted is given back.
 
         Args:
-            is_awaited: The producer gives up at the request's time-out, so the wait ends while an
-                upload is still of use.
+            is_awaited: The producer expects a response, and gives up at the request's time-out. The
+                wait then ends before `deadline_s`, to leave time for the upload and the commit.
 
         Raises:
             UnavailableError: The time is over, or `refuse_all` was called.
@@ -161,10 +165,13 @@ class WalBuffer:
         if latest_s <= began_s:
             account.served_s = began_s
             raise UnavailableError(_FULL)
-        # A connection that was idle starts at most its credit behind the common position.
+        # An idle connection must not save up an unlimited share, so its position is raised to at
+        # most `credit_bytes` behind the common one. After a refusal (`is_owed`), the credit covers
+        # the whole request, so that the retry keeps about its place in the queue.
         credit_bytes = max(_CREDIT_BYTES, room.size_bytes if account.is_owed else 0)
         account.position = max(account.position, self._common_position - credit_bytes)
-        account.position, account.is_owed = account.position + room.size_bytes, False
+        account.position += room.size_bytes
+        account.is_owed = False
         waiter = _Waiter(account.position, room, self._loop.create_future())
         insort(self._queue, waiter, key=attrgetter("position"))
         timer = self._loop.call_at(latest_s, self._refuse, waiter, _FULL)
@@ -173,9 +180,9 @@ class WalBuffer:
             outcome = await waiter.granted
         except asyncio.CancelledError:
             if waiter.granted.cancelled():
-                self._refuse(waiter, "")
+                self._refuse(waiter, "")  # Only takes the waiter out of the queue.
             elif isinstance(taken := waiter.granted.result(), Room):
-                self.give_back(taken)
+                self.give_back(taken)  # The room was granted just before the cancellation.
             raise
         finally:
             timer.cancel()
@@ -221,8 +228,8 @@ class WalBuffer:
     def _grant(self) -> None:
         """Admits waiters from the head of the queue, until one does not fit the memory or the store's limit.
 
-        At the limit, a waiter that is behind the common position is still admitted, as long as the
-        extra bytes are below the limit too.
+        At the store's limit, a waiter that has used less than its share is still admitted, with
+        extra bytes. The extra bytes of all waiters together have a limit of the same size.
         """
         while self._queue:
             waiter, limit_bytes = self._queue[0], self._pace.limit_bytes
@@ -232,6 +239,7 @@ class WalBuffer:
             if not self._fits(room := waiter.room):
                 return
             if self._unstored_bytes < limit_bytes:
+                # The common position catches up with where the admitted request starts.
                 self._common_position = max(
                     self._common_position, waiter.position - room.size_bytes
                 )

@@ -106,6 +106,7 @@ class DisklessComponents:
             WalWriter, settings, node_id=node_id, view=view, clock=clock, tasks=tasks
         )
         downloads = WalDownloads(store, self.cache, tasks)
+        # By sequencer. The batch coordinator's entry is replaced below if it has a store.
         self._downloads = dict.fromkeys(Sequencer, downloads)
         self._leader_based = LeaderBasedComponents(
             node_id=node_id,
@@ -125,7 +126,7 @@ class DisklessComponents:
         }
         self._shards: ShardSessions | None = None
         if coordinated is not None:
-            downloads = WalDownloads(coordinated.store, self.cache, tasks)
+            coordinated_downloads = WalDownloads(coordinated.store, self.cache, tasks)
             self._shards = ShardSessions(
                 coordinated.clients,
                 view=view,
@@ -133,10 +134,11 @@ class DisklessComponents:
                 tails=coordinated.tails,
                 bootstrap=coordinated.bootstrap,
                 tasks=tasks,
-                downloads=downloads,
+                downloads=coordinated_downloads,
+                # The batches that wait for stalled shards may take half of the WAL buffer.
                 max_stalled_batches=settings.buffer_bytes // 2 // ENTRY_BYTES,
             )
-            self._downloads[Sequencer.BATCH_COORDINATOR] = downloads
+            self._downloads[Sequencer.BATCH_COORDINATOR] = coordinated_downloads
             self.writers[Sequencer.BATCH_COORDINATOR] = new_writer(
                 store=coordinated.store, committer=self._shards, on_stored=self._remember
             )
@@ -147,7 +149,8 @@ class DisklessComponents:
             retention_check_ms=settings.retention_check_ms,
         )
         self._upkeep = SegmentUpkeep(budget, view, self.cache, clock)
-        self._retained_epoch = -1
+        self._retained_epoch = -1  # The downloads have forgotten the WAL epochs before this one.
+        # With many partitions, these make the two loops skip some of their runs.
         self._upkeeps, self._releases = Sweeps(), Sweeps()
         self._writers = list(self.writers.values())
         self.windows = ProducerWindows(settings, self._writers, clock)
@@ -192,6 +195,8 @@ class DisklessComponents:
         """
         found = (self._partitions.hosted_leader(tip.topic_id, tip.partition) for tip in partitions)
         leaders = [leader for leader in found if isinstance(leader, Replica)]
+        # A log that has dropped records above the metadata service's log start cannot report. The
+        # refresh reads that log start again, since the service may have recorded the deletion.
         await self._refresh(
             filter(reports.has_unrecorded_deletion, (leader.log for leader in leaders))
         )
@@ -255,13 +260,16 @@ class DisklessComponents:
         self.windows.check()
 
     async def _maintain_segments(self) -> None:
-        """Trims and rolls the diskless segments, and drops the cached and expected files that nothing needs.
+        """Trims and rolls the diskless segments, and then forgets the WAL files that nothing needs.
 
-        Files of epochs above the floor can still be committed, so they count as needed.
+        Such files leave the cache, and are not downloaded for tiering. Files of epochs above the
+        floor can still be committed, so they count as needed.
         """
-        oldest_epoch, floor = await self._upkeep.run(), self._view.wal_floor
+        oldest_epoch = await self._upkeep.run()  # The oldest WAL epoch that any log refers to.
+        floor = self._view.wal_floor
         self.cache.retain(oldest_epoch, floor)
-        if (needed_epoch := min(oldest_epoch, floor + 1)) != self._retained_epoch:
+        needed_epoch = min(oldest_epoch, floor + 1)
+        if needed_epoch != self._retained_epoch:
             self._retained_epoch = needed_epoch
             for downloads in self._downloads.values():
                 downloads.retain(needed_epoch)

@@ -27,8 +27,8 @@ class ProducerPacing:
     A producer's *window* is the number of requests that it may have in flight, and the producer is
     *stalled* while its window is full. Pacing is off until a response finds the producer stalled,
     and stays on for 30 seconds after the last stall. While it is on, a response asks for a pause
-    unless one is running or too little time is left. The pause ends before the next file closes, by
-    a margin and by the delay with which records have followed earlier pauses.
+    unless one is running or too little time is left. The pause ends early enough for the records
+    that the producer held back to arrive before the next file closes.
 
     Pacing *rests* while the producer is behind or waits for each write, because early uploads serve
     such a producer. It also rests if a stalled client sends during its pause, for twice as long
@@ -48,6 +48,7 @@ class ProducerPacing:
     _was_stalled_at_pause: bool = False
     """No request was on its way when the pause began."""
     _rest_s: float = 2.0
+    """The length of a rest. It doubles each time that the client sends during a pause."""
 
     def pause_s(self, now_s: float, closes_s: float, *, is_stalled: bool) -> float:
         """Returns the pause that a response should ask for, or 0 for none, and starts that pause.
@@ -57,33 +58,34 @@ class ProducerPacing:
         """
         if is_stalled and now_s >= self._rests_until_s:
             self._last_stall_s = now_s
-        may_pause = self.ends_s <= now_s < self._last_stall_s + _AFTER_STALL_S
-        if not may_pause:
+        is_in_pause = now_s < self.ends_s
+        has_stalled_recently = now_s < self._last_stall_s + _AFTER_STALL_S
+        if is_in_pause or not has_stalled_recently:
             return 0
         pause_s = closes_s - self._delay_s - _MARGIN_S - now_s
-        self._delay_s *= _DELAY_DECAY
-        if not _MIN_PAUSE_S <= pause_s < inf:
+        self._delay_s *= _DELAY_DECAY  # `note_request` only raises the estimate, so it decays here.
+        if not _MIN_PAUSE_S <= pause_s < inf:  # `closes_s` is infinite while the writer is idle.
             return 0
-        self.ends_s, self._awaits_held_records, self._was_stalled_at_pause = (
-            now_s + pause_s,
-            True,
-            is_stalled,
-        )
+        self.ends_s = now_s + pause_s
+        self._awaits_held_records = True
+        self._was_stalled_at_pause = is_stalled
         return pause_s
 
     def note_request(self, now_s: float, interval_s: float, *, is_full: bool) -> None:
         """Updates the pacing when a request arrives.
 
-        A request after a pause shows how long held-back records take to arrive, counted up to
-        `interval_s`. If the request `is_full`, more such records may follow, so the next request is
-        measured too. A request during a stalled client's pause shows that the client ignores
-        pauses, so pacing rests, for twice as long each time.
+        `is_full` says that the request is so large that the producer may have more records waiting.
         """
-        if now_s >= self.ends_s - _EARLY_S:
+        has_pause_ended = now_s >= self.ends_s - _EARLY_S
+        if has_pause_ended:
             if self._awaits_held_records:
+                # Measure how long the held-back records took to arrive, up to `interval_s`. After a
+                # full request more of them may follow, so the next request is measured too.
                 self._awaits_held_records = is_full
                 self._delay_s = max(self._delay_s, min(now_s - self.ends_s, interval_s))
         elif self._was_stalled_at_pause:
+            # A stalled client had no request on its way, so it sent this one during the pause. It
+            # ignores pauses, so pacing rests, for twice as long each time.
             self._rest_s *= 2
             self.ends_s, self._awaits_held_records = -inf, False
             self.rest(now_s + self._rest_s)

@@ -36,12 +36,14 @@ async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             kind, start = kind_of_log(log), log.diskless.recorded_start
-            # Some kinds of log would not adopt a higher recorded start, so they need not ask.
+            # Some kinds of log ignore a higher recorded start: a coordinated log takes its start
+            # from the journal. So the service is asked only if the log would adopt `start + 1`.
             if kind.adopted_start(log, start + 1) > start:
                 start = await metadata.earliest_log_offset(log.topic_id_partition) or 0
             start = kind.adopted_start(log, start)
             if start > log.log_start_offset:
-                # A recorded start does not delete records of leader epochs that began after it.
+                # The new start would delete records. It must spare the records of leader epochs
+                # that began after it was recorded, so `within` lowers it to the first of those.
                 recorded = await metadata.recorded_log_start(log.topic_id_partition)
                 valid_start = (
                     recorded.within(log.leader_epochs.entries, log.log_end_offset)
@@ -73,13 +75,15 @@ async def _release_next_segment(log: Log, metadata: RemoteLogMetadataManager) ->
     if epoch is None or offset >= log.high_watermark:
         return False
     segment = await metadata.remote_log_segment_metadata(log.topic_id_partition, epoch, offset)
+    # The epoch is looked up again, because the log may have been truncated during the call.
     if segment is None or log.leader_epochs.epoch_for_offset(offset) != epoch:
         return False
     # The segment and this log hold the same records only as long as both are in `epoch`.
     end = min(
         segment.end_offset + 1,
         log.high_watermark,
-        log.end_offset_for_epoch(epoch)[1],
+        log.end_offset_for_epoch(epoch)[1],  # Where the epoch ends in this log.
+        # Where later epochs begin in the segment.
         *(start for later, start in segment.segment_leader_epochs.items() if later > epoch),
     )
     log.diskless.release(end)

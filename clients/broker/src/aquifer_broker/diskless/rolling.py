@@ -71,22 +71,26 @@ class RollBudget:
         self._max_delay_ms = max_delay_ms
         self._retention_check_ms = retention_check_ms
         self._clock = clock
-        self._chosen_s = clock.monotonic_s()
-        self._turns = dict.fromkeys(_Queue, 0.0)
+        self._chosen_s = clock.monotonic_s()  # When `choose` last ran.
+        self._turns = dict.fromkeys(_Queue, 0.0)  # Each queue's balance, which may be negative.
 
     def choose(self, segments: Iterable[OpenSegment]) -> list[OpenSegment]:
         """Returns those of the broker's active `segments` that should roll, oldest first per queue.
 
-        A due segment waits for a turn only in a crowded queue, and only until its latest age;
-        otherwise it counts as urgent. That latest age is also stored in the segment's
-        `deferred_age_ms`.
+        A segment has two ages: at `due_ms` it may roll, and at `latest_ms` it must. In between it
+        waits for a turn of its queue, and afterwards it counts as urgent. The two ages differ only
+        in a *crowded* queue, which has more than `_FEW_SEGMENTS` segments.
+
+        As a side effect, a segment that may wait gets its `latest_ms` stored in `deferred_age_ms`.
         """
         now_ms, now_s = self._clock.now_ms(), self._clock.monotonic_s()
-        passed_s, self._chosen_s = min(now_s - self._chosen_s, _MAX_SAVED_S), now_s
+        passed_s = min(now_s - self._chosen_s, _MAX_SAVED_S)
+        self._chosen_s = now_s
         queues: dict[_Queue, list[OpenSegment]] = {queue: [] for queue in _Queue}
         for segment in segments:
             queues[_queue_of(segment)].append(segment)
         due: dict[_Queue, list[OpenSegment]] = {queue: [] for queue in _Queue}
+        # These may roll a little early, together with due segments of their queue.
         almost_due: dict[_Queue, list[OpenSegment]] = {queue: [] for queue in _Queue}
         for queue, members in queues.items():
             is_crowded = queue is not _Queue.URGENT and len(members) > _FEW_SEGMENTS
@@ -95,9 +99,11 @@ class RollBudget:
                 due_ms = self._due_age_ms(log)
                 latest_ms = self._latest_age_ms(segment, due_ms, now_ms) if is_crowded else due_ms
                 batches.deferred_age_ms = latest_ms if latest_ms > due_ms else None
+                # An age is measured both by the clock and in WAL epochs, back from the floor.
                 floor = log.diskless.floor
                 if log.is_older_than(batches, floor - due_ms, now_ms - due_ms):
-                    # A restart must not begin the wait again, so the WAL epoch counts for every kind of log.
+                    # A restart resets `started_ms`, but must not begin the wait again. So the WAL
+                    # epoch of the first batch is checked too.
                     is_late = batches.started_ms <= now_ms - latest_ms or batches.predates(
                         floor - latest_ms, now_ms - latest_ms
                     )
@@ -115,10 +121,11 @@ class RollBudget:
     ) -> list[OpenSegment]:
         """Credits a queue with the turns earned in `passed_s`, and returns the segments to roll.
 
-        Segments roll in groups of `_GROUP` as soon as one turn is available, so the balance of
-        turns may become negative. That way no segment rolls later than it would alone. Almost due
-        segments that this broker tiers fill up a group.
+        Segments roll in groups of `_GROUP`, because a group shares calls and commits. A group rolls
+        as soon as the queue has one turn, so that grouping delays no segment. The queue's balance
+        then becomes negative. If too few segments are due, almost due ones fill up the group.
         """
+        # At most one unused turn is carried over. `queue.value` is the seconds per turn.
         turns = min(self._turns[queue], 1) + passed_s / queue.value
         if queue is _Queue.URGENT:
             turns = max(turns, _FEW_SEGMENTS)
@@ -138,7 +145,9 @@ class RollBudget:
         """
         age_ms = self._segment_ms
         if not log.active_base_offset:
-            age_ms -= int(log.topic_id_partition.partition * _GOLDEN_RATIO % 1 * age_ms / 2)
+            # A number between 0 and 1, which is spread evenly over the partitions.
+            fraction = log.topic_id_partition.partition * _GOLDEN_RATIO % 1
+            age_ms -= int(fraction * age_ms / 2)
         return min(age_ms, log.config.max_segment_ms)
 
     def _latest_age_ms(self, segment: OpenSegment, due_ms: int, now_ms: int) -> int:
@@ -151,9 +160,13 @@ class RollBudget:
         config = log.config
         has_deadline = config.compact and config.max_compaction_lag_ms < LONG_MAX
         delay_ms = 0 if has_deadline else min(self._max_delay_ms, config.segment_ms - due_ms)
-        retention_age_ms = due_ms + _spread(log, min(delay_ms, _retention_delay_ms(config, due_ms)))
+        # `_spread` shortens a delay by an amount that differs from partition to partition.
+        retention_delay_ms = min(delay_ms, _retention_delay_ms(config, due_ms))
+        retention_age_ms = due_ms + _spread(log, retention_delay_ms)
         if (previous_latest_ms := batches.deferred_age_ms) is not None:
-            # As in Kafka, a shortened retention applies by the next check. It must not roll a whole topic at once.
+            # The retention may have been shortened since the previous call, which must not roll a
+            # whole topic at once. So the previous result may stand for up to one retention check
+            # interval, which is also how long Kafka takes to apply a new retention.
             age_at_check_ms = now_ms - batches.started_ms + _spread(log, self._retention_check_ms)
             retention_age_ms = max(retention_age_ms, min(previous_latest_ms, age_at_check_ms))
         return min(retention_age_ms, due_ms + _spread(log, delay_ms))
@@ -177,19 +190,22 @@ def _queue_of(segment: OpenSegment) -> _Queue:
     """
     log, batches, is_led = segment
     size_bytes, count = batches.logical_bytes, len(batches.files)
-    # Only a rolled segment can be dropped, so records that are deleted, or tiered by another broker, call for a roll.
+    is_full = size_bytes >= _FULL_BYTES or count >= _FULL_BATCHES
+    # Records are needless once they are deleted, or tiered by another broker. Their segment can be
+    # dropped only after it has rolled.
     needless_below = log.log_start_offset if is_led else log.diskless.released_offset
+    has_needless_records = needless_below > batches.base_offset
     if (
-        size_bytes >= _FULL_BYTES
-        or count >= _FULL_BATCHES
-        or needless_below > batches.base_offset
+        is_full
+        or has_needless_records
         or 0 <= _retention_bytes(log.config) <= size_bytes * _SHARE_OF_RETENTION
     ):
         return _Queue.URGENT
     if not is_led:
         return _Queue.FOLLOWED
     is_small = size_bytes < _SMALL_BYTES and count < _SMALL_BATCHES
-    # Until a replicated log is tiered, only the brokers' disks say which batches it has.
+    # A replicated log must not wait in the slow queue for small segments. Until it is tiered, only
+    # the brokers' disks say which batches it has.
     return _Queue.SMALL if is_small and not kind_of_log(log).is_replicated else _Queue.ORDINARY
 
 
@@ -204,7 +220,8 @@ def _retention_delay_ms(config: LogConfig, due_ms: int) -> int:
     if config.delete and retention_ms >= 0:
         delay_ms = retention_ms // _SHARE_OF_RETENTION
     if config.local_retention_ms >= 0:
-        # The local retention check would roll all segments of that age together, so roll earlier.
+        # The check of local retention would roll all segments of that age at once, outside the
+        # budget. So the delay ends before a segment reaches that age.
         delay_ms = min(delay_ms, max(0, config.local_retention_ms - due_ms))
     return delay_ms
 

@@ -45,9 +45,12 @@ class Rotation:
     def uploads_per_s(self, window_requests: int) -> float:
         """Returns the uploads a second that give every partition a turn within `_ROUND_S`.
 
-        Each upload serves one window of `window_requests` requests. Returns 0 if one window holds
-        all partitions, if the producer combines partitions in a request, or if the window is one
-        request: kafka-go then opens further connections.
+        Each upload serves one window of `window_requests` requests, and so as many partitions. For
+        example, 20 partitions and a window of 5 need 4 uploads within `_ROUND_S`.
+
+        Returns 0 if partitions need not take turns: one window holds them all, or the producer
+        combines partitions in a request. A window of one request also gives 0, because such a
+        client (kafka-go) opens further connections instead.
         """
         partitions = max(len(self._partitions), self._previous_period_count)
         if self._combines_partitions or not 1 < window_requests < partitions:

@@ -33,6 +33,7 @@ async def probe_storage(
     if (topic := next(diskless, None)) is not None:
         store = stores[kind_of(topic.configs).sequencer]
         file = WalFileId(view.wal_epoch, node_id, max(view.broker_epoch, 0), secrets.randbits(61))
+        # `direct` is the store without retries.
         probe = asyncio.create_task(store.direct.put(file, probe_sections(topic.id_of(0))))
         other_uploads = [each.next_upload() for each in stores.values()]
         try:
@@ -40,7 +41,7 @@ async def probe_storage(
         finally:
             probe.cancel()
             await asyncio.gather(probe, return_exceptions=True)
-        if not probe.cancelled():
-            probe.result()
+        if not probe.cancelled():  # It was cancelled if another upload succeeded first.
+            probe.result()  # Raises the probe's error, if any.
     for store in stores.values():
         store.note_success()

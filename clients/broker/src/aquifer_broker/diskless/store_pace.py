@@ -40,10 +40,13 @@ class StorePace:
         self.limit_bytes: float = _FIRST_LIMIT_BYTES
         self.small_stored_s = -inf
         self._transfers = transfers
+        # How long the last small uploads took, and the last uploads of any size.
         self._latencies_s: deque[float] = deque([0.0], maxlen=4)
         self._durations_s: deque[float] = deque([0.0] * 3, maxlen=3)
+        # The end time and bytes of each upload within the last horizon, and the sum of the bytes.
         self._recent: deque[tuple[float, int]] = deque()
         self._recent_bytes = 0
+        # While the link to the store counts as full, no large upload starts before `_next_start_s`.
         self._link_full_until_s = self._next_start_s = -inf
 
     @property
@@ -63,7 +66,10 @@ class StorePace:
         return max(1.0, self.horizon_s / (3 * SLOW_S))
 
     def slow_s(self, now_s: float) -> float:
-        """How long uploads take, if that is slow; otherwise 0. A single one that hangs does not count."""
+        """Returns how long uploads take if that is more than `SLOW_S`, and otherwise 0.
+
+        Running uploads count too. The oldest is left out, since a single upload may hang by chance.
+        """
         second_oldest = next(islice(self._transfers, 1, None), None)
         taken_s = max(
             median(self._durations_s),
@@ -88,21 +94,25 @@ class StorePace:
     def note_stored(self, upload: Transfer, now_s: float) -> None:
         """Updates the latency and `limit_bytes` after a successful upload.
 
-        Only a late upload can lower the limit, because a small load says nothing about the store.
+        After a late upload, the limit becomes the bytes stored within the last horizon. Otherwise
+        the limit can only rise, because few stored bytes may just mean a small load.
         """
-        self._durations_s.append(taken_s := now_s - upload.started_s)
+        taken_s = now_s - upload.started_s
+        self._durations_s.append(taken_s)
         if upload.is_small:
             self._latencies_s.append(taken_s)
             self.small_stored_s = now_s
         horizon_s = self.horizon_s
-        # Uploads that share a link end together, but their bytes did not all move within the horizon.
+        # Only the bytes that moved within the horizon count: half, for an upload of two horizons.
         counted_bytes = int(upload.size_bytes * horizon_s / max(taken_s, horizon_s))
         self._recent.append((now_s, counted_bytes))
         self._recent_bytes += counted_bytes
         is_late = False
+        # The time of a small or overtaken upload says nothing about the link's bandwidth.
         if not (upload.is_small or upload.is_overtaken):
             is_late = taken_s > SLOW_S + 2 * max(self._latencies_s)
-            self._link_full_until_s = now_s + horizon_s if taken_s > horizon_s / 2 else -inf
+            is_link_full = taken_s > horizon_s / 2
+            self._link_full_until_s = now_s + horizon_s if is_link_full else -inf
         self.limit_bytes = max(self._finished_bytes(now_s), 0 if is_late else self.limit_bytes)
 
     def note_waiting(self, upload: Transfer, now_s: float) -> None:

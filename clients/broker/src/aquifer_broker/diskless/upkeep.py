@@ -61,14 +61,14 @@ class SegmentUpkeep:
                 await asyncio.sleep(0)
             if not (log := partition.log).is_online:
                 continue
-            # A log that is being written is visited in every run, so it applies retention only in
-            # one run of `_RUNS_PER_RETENTION`. Adding the log's index staggers those runs.
+            # A log with an active segment is visited in every run. To save work, it applies
+            # retention only in one run of `_RUNS_PER_RETENTION`, which differs from log to log.
             has_active_segment = any(
                 one.base_offset == log.active_base_offset for one in log.diskless.segments
             )
-            applies_retention = not (
-                has_active_segment and (index + self._runs) % _RUNS_PER_RETENTION
-            )
+            is_retention_run = (index + self._runs) % _RUNS_PER_RETENTION == 0
+            applies_retention = is_retention_run or not has_active_segment
+            # All logs share one limit on the batches of rolled segments that stay in memory.
             kept_batches = await self._trim(
                 log, _MAX_ROLLED_BATCHES - rolled_batches, applies_retention=applies_retention
             )
@@ -80,25 +80,28 @@ class SegmentUpkeep:
                 may_rest = may_rest and _is_obsolete(log, segment)
             if may_rest:
                 self.logs.rest(partition, log_oldest_epoch, kept_batches)
-            oldest_epoch, rolled_batches = (
-                min(oldest_epoch, log_oldest_epoch),
-                rolled_batches + kept_batches,
-            )
+            oldest_epoch = min(oldest_epoch, log_oldest_epoch)
+            rolled_batches += kept_batches
+        await self._roll_chosen(active)
+        return oldest_epoch
+
+    async def _roll_chosen(self, active: list[OpenSegment]) -> None:
+        """Rolls the `active` segments that the budget chooses. A failure is only logged."""
         for log, segment, _ in self._budget.choose(active):
+            # The log may have gone offline or rolled since the segment was listed.
             if log.is_online and log.active_base_offset == segment.base_offset:
                 try:
                     await log.roll_active()
                 except AquiferError as error:
                     _log_failure(log, error)
                 await asyncio.sleep(0)
-        return oldest_epoch
 
     async def _trim(self, log: Log, max_batches: int, *, applies_retention: bool) -> int:
         """Drops a log's obsolete segments, and returns how many rolled batches stay in memory.
 
-        An obsolete segment of an uncompacted log stays while its records are cached, subject to
-        local retention if `applies_retention` is set. `max_batches` is the budget for rolled
-        batches.
+        An obsolete segment of an uncompacted log is kept while its records are in the WAL cache,
+        since it can still serve reads. With `applies_retention`, local retention may drop even such
+        a segment. Last, the log frees the memory of rolled segments beyond `max_batches` batches.
         """
         if not (segments := log.diskless.segments):
             return 0

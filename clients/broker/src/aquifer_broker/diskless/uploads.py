@@ -52,8 +52,9 @@ class WalUploads:
         self._repeater = WriteRepeater[WalFileId](tasks)
         self._on_stored = on_stored
         self._now_s = asyncio.get_running_loop().time
-        self._watcher: asyncio.Task[None] | None = None
-        self._probing: asyncio.Task[None] | None = None
+        self._watcher: asyncio.Task[None] | None = None  # Runs `_watch`.
+        self._probing: asyncio.Task[None] | None = None  # Uploads the tiny file, or *probe*.
+        # A recent file id from which a probe's name is derived, and the probe's content.
         self._probe_template: tuple[WalFileId, Sequence[WalSection]]
 
     async def put(
@@ -61,26 +62,28 @@ class WalUploads:
     ) -> WalFileId:
         """Uploads a WAL file, and returns whichever of its two names was stored first.
 
-        Only that name may be committed.
+        If the first attempt stalls, a second one uploads the same content as `file.repeat`. Only
+        the returned name may be committed.
 
         Args:
             file: The file's first name.
             sections: The file's batches.
-            timeout_s: The time for all attempts together. It begins again whenever the store
-                finishes another file, unless a much faster upload has shown that this one is stuck.
-            running: A list that receives the attempts. On return it holds the slower attempt, which
-                keeps `sections` in memory until it ends. For a large file that attempt is
-                cancelled.
+            timeout_s: The time for both attempts together. It restarts whenever the store finishes
+                another file, unless a much faster upload has shown that this upload is stuck.
+            running: A list that receives the attempts' tasks. On return it holds the slower
+                attempt, if any, which keeps `sections` in memory until it ends. For a large file
+                that attempt is cancelled.
 
         Raises:
             AquiferError: The last attempt failed. Both names may or may not exist.
             TimeoutError: The last attempt timed out, with the same consequence.
         """
         size_bytes = sum(sum(map(len, section.batches)) for section in sections)
-        timeout_s *= self.pace.patience
+        timeout_s *= self.pace.patience  # Above 1 while the store is slow even for small files.
         first_attempt: Transfer | None = None
 
         async def write(name: WalFileId) -> None:
+            """Makes one attempt. The second attempt takes over the deadline of the first."""
             nonlocal first_attempt
             async with self._transfers.run(size_bytes, timeout_s) as upload:
                 if first_attempt is None:
@@ -95,8 +98,10 @@ class WalUploads:
             return first_attempt is not None and self._transfers.may_have_stalled(first_attempt)
 
         if size_bytes > SMALL_BYTES:
+            # Large uploads are spaced out while the link is full, and are watched for slowness.
             now_s = self._now_s()
-            if delay_s := self.pace.take_start_s(size_bytes, now_s) - now_s:
+            delay_s = self.pace.take_start_s(size_bytes, now_s) - now_s
+            if delay_s:
                 await asyncio.sleep(delay_s)
             self._probe_template = file, probe_sections(sections[0].topic_id_partition)
             if self._watcher is None or self._watcher.done():
@@ -118,16 +123,16 @@ class WalUploads:
         """Watches the store's pace for as long as large files are being uploaded.
 
         It lowers the limit of bytes under way if an upload is far overdue. While uploads are slow,
-        it starts a probe whenever the last measurement of latency is old.
+        it measures the store's latency with a tiny upload (a probe), unless a small upload has
+        finished recently.
         """
         await asyncio.sleep(SLOW_S)
         while (upload := self._transfers.oldest_large()) is not None:
             now_s = self._now_s()
             self.pace.note_waiting(upload, now_s)
             is_slow = now_s - upload.started_s >= SLOW_S or self.pace.slow_s(now_s)
-            is_probe_due = is_slow and now_s - self.pace.small_stored_s >= max(
-                _PROBE_EVERY_S, self.pace.horizon_s
-            )
+            latency_age_s = now_s - self.pace.small_stored_s
+            is_probe_due = is_slow and latency_age_s >= max(_PROBE_EVERY_S, self.pace.horizon_s)
             if is_probe_due and (self._probing is None or self._probing.done()):
                 self._probing = self._tasks.start(self._put_probe(timeout_s))
             await asyncio.sleep(SLOW_S / 2)

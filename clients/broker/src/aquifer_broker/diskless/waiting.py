@@ -48,17 +48,23 @@ class Turns:
 
     answered_s: float = -inf
     _started_s: float = -inf
+    """When the current turn began."""
     _previous_turn_requests: int = 0
     _turn_requests: int = 0
     _newest_ms: float = -inf
+    """The newest record timestamp of the last request."""
     _new_from_ms: float = -inf
+    """A record with this timestamp or a later one counts as created after the previous turn."""
     _count: int = 0
     """The turns in the current streak."""
     _prompt_turns: int = 0
+    """The number of prompt turns in a row."""
     _immediate_bits: int = 0
     """A bit for each of the last 16 turns, set if the turn was immediate."""
     _has_waited_long: bool = False
+    """The streak includes a long turn, in which a steady load would have created records."""
     _delay_range_s: tuple[float, float] = inf, -inf
+    """The streak's shortest and longest time from a record's timestamp to its arrival."""
 
     def wants_upload(self, now_s: float, interval_s: float) -> bool:
         """Returns whether a waiting client has sent its whole turn, so that an upload should start.
@@ -85,6 +91,9 @@ class Turns:
     ) -> bool:
         """Notes a request, and returns whether the client waits for each write.
 
+        The client does if its streak has at least ten turns, one of them was long, and enough of
+        them began right after a response.
+
         Args:
             headers: The headers of the request's diskless batches.
             now_s: When the request arrived.
@@ -97,18 +106,19 @@ class Turns:
         """
         prompt_s, gap_s = _PROMPT_SHARE * interval_s, inf
         if is_first:
+            # Measure the previous turn and the gap since it, and then begin a new turn.
             free_to_send_s = max(self.answered_s, min(paused_until_s, now_s))
             gap_s = now_s - free_to_send_s
             self._has_waited_long |= self._count > 0 and free_to_send_s - self._started_s >= long_s
             waited_s = (
                 min(interval_s, self.answered_s - self._started_s) if self._turn_requests else 0
             )
+            # A waiting client creates nothing while it waits. So its next records are newer than
+            # its last ones by the length of the wait, of which half is required here.
             self._new_from_ms = self._newest_ms + 1000 * waited_s / 2
-            self._started_s, self._previous_turn_requests, self._turn_requests = (
-                now_s,
-                self._turn_requests,
-                0,
-            )
+            self._started_s = now_s
+            self._previous_turn_requests = self._turn_requests
+            self._turn_requests = 0
         self._turn_requests += 1
         # The requests of a turn arrive together, so a straggler ends the streak.
         if not headers or now_s - self._started_s >= prompt_s / 4:
@@ -120,25 +130,25 @@ class Turns:
         has_only_new_records = (
             oldest_ms >= self._new_from_ms and self._newest_ms - oldest_ms < 1000 * prompt_s
         )
-        # A record that has waited in the client arrives later after its timestamp than the others.
+        # New records all take about equally long from their timestamp to their arrival. If that
+        # delay varies within the streak, some records have waited in the client.
         delay_s = now_s - oldest_ms / 1000
-        self._delay_range_s = (
-            min(self._delay_range_s[0], delay_s),
-            max(self._delay_range_s[1], delay_s),
+        min_delay_s, max_delay_s = self._delay_range_s
+        min_delay_s, max_delay_s = min(min_delay_s, delay_s), max(max_delay_s, delay_s)
+        self._delay_range_s = min_delay_s, max_delay_s
+        has_only_new_records &= max_delay_s - min_delay_s < prompt_s
+        # Timestamps may be event times. A lone small record then also shows that nothing waited.
+        continues_streak = has_only_new_records or (
+            is_first and not has_true_times and _is_one_small_record(headers)
         )
-        has_only_new_records &= self._delay_range_s[1] - self._delay_range_s[0] < prompt_s
-        if not (
-            has_only_new_records
-            or (is_first and not has_true_times and _is_one_small_record(headers))
-        ):
+        if not continues_streak:
             self._reset_streak()
         elif is_first:
             self._count += 1
             self._prompt_turns = self._prompt_turns + 1 if gap_s < prompt_s else 0
             is_immediate = has_only_new_records and gap_s < prompt_s / 4
             self._immediate_bits = (self._immediate_bits << 1 | is_immediate) & _LAST_TURNS_MASK
-        # The last ten turns had only records that were created since the turn before, and enough of
-        # them began at once after the response.
+        # Either the last ten turns were all prompt, or four of the last 16 were immediate.
         is_prompt = (
             self._prompt_turns >= _MIN_STREAK_TURNS
             or self._immediate_bits.bit_count() >= _IMMEDIATE_TURNS

@@ -165,12 +165,16 @@ class _Window:
         self.turns = Turns()
         self.rotation = Rotation()
         self.pacing = ProducerPacing()
+        # When the last request arrived, and when the first response after an arrival was last sent.
         self._arrived_s = self._room_since_s = -inf
-        self._in_flight_at_arrival = self._lockstep_requests = self._lockstep_size = 0
+        self._in_flight_at_arrival = 0  # The requests in flight just after the last one arrived.
+        # How many requests in a row followed a response at once, and how many were then in flight.
+        self._lockstep_requests = self._lockstep_size = 0
+        # The partition that last sent a large batch of old records, and when it did.
         self._lagging_partition: TopicIdPartition | None = None
         self._lagging_s = -inf
-        self._ended_full = False
-        self._fresh_at_ms: int | None = None
+        self._ended_full = False  # The last full window ended with a request that was not small.
+        self._fresh_at_ms: int | None = None  # The last timestamp seen that was near the present.
 
     @property
     def is_stalled(self) -> bool:
@@ -192,13 +196,15 @@ class _Window:
         sent = self._summarize(batches, now_s, now_ms, fresh_s * 1000)
         self.pacing.note_request(now_s, interval_s, is_full=sent.is_full)
         self.rotation.note_request([partition for partition, _ in batches], now_s)
-        # A stall is a long silence that ends as soon as a response is sent.
-        silence_s, gap_s = self._room_since_s - self._arrived_s, now_s - self._room_since_s
+        silence_s = self._room_since_s - self._arrived_s
+        gap_s = now_s - self._room_since_s
+        # A long silence and a short gap show a stall: the producer sent as soon as it could. So the
+        # requests that were in flight during the silence filled its window.
         if silence_s >= interval_s / 2 and gap_s < fresh_s / 2:
             self.size = self._in_flight_at_arrival
         # While files close early for other producers, no silence is long. The window then shows as
         # lockstep: equally many requests are in flight each time, and one follows a response at once.
-        if silence_s >= 0:
+        if silence_s >= 0:  # It is negative if no response was sent since the previous request.
             is_in_lockstep = gap_s < _LOCKSTEP_GAP_SHARE * silence_s
             is_in_lockstep &= self._in_flight_at_arrival == self._lockstep_size
             self._lockstep_requests = self._lockstep_requests + 1 if is_in_lockstep else 0
@@ -208,6 +214,7 @@ class _Window:
         self.in_flight.append(sent)
         self.in_flight_bytes += sent.size_bytes
         self._arrived_s, self._in_flight_at_arrival = now_s, len(self.in_flight)
+        # More requests in flight than a guess allows disprove that guess.
         if len(self.in_flight) > self.size:
             self.size = 0
         if len(self.in_flight) > self._lockstep_size:
@@ -232,15 +239,18 @@ class _Window:
         if any(request.is_fresh for request in self.in_flight):
             self._ended_full = False
             return self._lagging_partition is not None and now_s - self._lagging_s < _EVIDENCE_S
+        # A single small request had room for more records, so only true timestamps can show a lag.
         if not self.has_true_times and self.size == 1 and self.in_flight_bytes < _LARGE_BATCH_BYTES:
             return False
-        # Old timestamps may be event times or a wrong clock, so sizes decide. A producer that has sent
-        # everything ends with a small request. Sizes vary, so that has to happen twice in a row.
+        # Old timestamps may be event times or come from a wrong clock, so sizes decide. A producer
+        # that has sent everything ends its window with a small request. Sizes vary, so the producer
+        # counts as caught up only after two such windows in a row.
         mean_bytes = self.in_flight_bytes / len(self.in_flight)
         previous_ended_full = self._ended_full
         last_bytes = self.in_flight[-1].size_bytes
         if self.in_flight[0].arrived_s < self.pacing.ends_s:
-            # The request that ends a pause is large, wherever it is in the window.
+            # The window spans the end of a pause. The last request may then be large only because
+            # it has the records of that pause, so the smallest request is judged instead.
             last_bytes = min(request.size_bytes for request in self.in_flight)
         self._ended_full = last_bytes >= _FULL_SHARE * mean_bytes
         return self._ended_full or previous_ended_full
@@ -248,18 +258,20 @@ class _Window:
     def _summarize(self, batches: Batches, now_s: float, now_ms: int, fresh_ms: float) -> _Sent:
         """Returns the summary of a request, and updates `has_true_times` and the lagging partition.
 
-        A timestamp is recent if it is within `fresh_ms` of the present. A partition *lags* if it
-        has a large batch that is over twice that old. It is remembered until it sends a batch that
-        is not both large and old.
+        A timestamp is *recent* if it is within `fresh_ms` of the present. A partition *lags* if it
+        sends a large batch that is over twice `fresh_ms` old. The partition is remembered as
+        lagging until it sends a batch that is small or is not that old.
         """
         total_bytes, lagging = 0, None
         is_fresh = has_large = is_overdue = False
         for partition, header in batches:
             size_bytes = LOG_OVERHEAD_BYTES + header[Field.LENGTH]
-            age_ms = now_ms - (max_ms := header[Field.MAX_TIMESTAMP])
+            max_ms = header[Field.MAX_TIMESTAMP]
+            age_ms = now_ms - max_ms
             total_bytes += size_bytes
             if not self.has_true_times and self._fresh_at_ms is not None:
-                # A burst's second batch was created right after the first, but may have waited for a whole upload.
+                # A timestamp just after an earlier recent one shows true times, even if it is old
+                # by now. The second batch of a burst may have waited for a whole upload.
                 self.has_true_times = 0 < max_ms - self._fresh_at_ms < fresh_ms
             if size_bytes >= _LARGE_BATCH_BYTES:
                 has_large = True
@@ -268,7 +280,9 @@ class _Window:
                     lagging = partition
                     continue
             if not is_fresh and -fresh_ms < age_ms < fresh_ms:
+                # The batch ends with a recent record. It is fresh unless its first record is old.
                 is_fresh = now_ms - header[Field.BASE_TIMESTAMP] < _LONG_WAIT_MS
+                # Two different recent timestamps also show true times.
                 self.has_true_times |= self._fresh_at_ms not in (None, max_ms)
                 self._fresh_at_ms = max_ms
             if self._lagging_partition is not None and partition == self._lagging_partition:
@@ -291,6 +305,8 @@ class ProducerWindows:
         self._now_s = asyncio.get_running_loop().time
         self._random = random.Random(0)
         self._windows: dict[Client, _Window] = {}
+        # The producers to report: those that were behind lately, and those that lost a transaction
+        # while they were behind.
         self._behind: TTLCache[_ProducerKey, ProducerBehind] = TTLCache(
             CLIENTS_BEHIND.most, _REPORT_FOR_S, self._now_s
         )
@@ -321,24 +337,27 @@ class ProducerWindows:
             if not batches:
                 return False
             window = self._windows[client] = _Window(shortened(client_id or "", _CLIENT_ID_LENGTH))
+            # A producer that connects again has recovered from any lost transaction.
             self._lost_transactions.pop(_key(client, window.client_id), None)
         now_s, interval_s = self._now_s(), self._settings.interval_s
-        is_waiting = self._is_waiting(window, batches, now_s)
+        waits_for_each_write = self._is_waiting(window, batches, now_s)
         window.add(batches, now_s, self._clock.now_ms(), interval_s)
         is_full = len(window.in_flight) == window.size
         if is_full:
             self._update_backlog(window, batches, now_s)
-        if (backlog := window.backlog) is not None and now_s - backlog.seen_s < _FLUSH_EARLY_FOR_S:
+        backlog = window.backlog
+        if backlog is not None and now_s - backlog.seen_s < _FLUSH_EARLY_FOR_S:
+            # The backlog was confirmed recently, so the producer gets early uploads.
             backlog.requests += 1
             cap_per_s = self._choose_cap_per_s(window, backlog)
-            held_s = max(
+            cap_delay_s = max(
                 self._flush_early(writer, client, window, backlog, cap_per_s)
                 for writer in self._writers
             )
-            if is_full:
-                backlog.held_s += held_s
+            if is_full:  # Only with a full window does the cap's delay hold the producer up.
+                backlog.held_s += cap_delay_s
             window.waiting = None
-        elif is_waiting:
+        elif waits_for_each_write:
             self._serve_waiting(client, window, now_s)
         else:
             window.waiting = None
@@ -398,9 +417,7 @@ class ProducerWindows:
     def _holds_records_back(self, writer: WalWriter, client: Client, closed_s: float) -> bool:
         """Returns whether `writer` can expect more records soon from a paced producer.
 
-        That is so if the producer is in a pause or has just ended one. It is also so if the
-        producer is stalled on the file that closed at `closed_s`, and uploads are fast enough for
-        its response to come in time.
+        `closed_s` is when the writer's last file closed. A producer with a backlog is not paced.
         """
         window, interval_s = self._windows.get(client), self._settings.interval_s
         if window is None or window.backlog is not None or client.gone:
@@ -408,8 +425,11 @@ class ProducerWindows:
         if not (client.may_pause and self._settings.paces_producers):
             return False
         if window.is_stalled:
+            # The producer sends again once its oldest request is answered. That is soon if the
+            # request is in a file that has closed already, and if uploads are fast.
             is_store_fast = writer.policy.round_trip_s < _AWAITED_ROUND_TRIP_INTERVALS * interval_s
             return is_store_fast and window.in_flight[0].arrived_s <= closed_s
+        # The producer is in the pause after a stall, or that pause has just ended.
         return self._now_s() < window.resumes_s + interval_s / 2
 
     def _is_waiting(self, window: _Window, batches: Batches, now_s: float) -> bool:
@@ -443,8 +463,8 @@ class ProducerWindows:
         """
         settings, needed_per_s = self._settings, window.rotation.uploads_per_s(window.size)
         if needed_per_s * settings.interval_s > 1:
-            # The rate varies at random, because librdkafka skips partitions while it waits. At an
-            # even pace, it can skip the same ones in every round.
+            # librdkafka skips partitions while its window is full. With evenly spaced uploads it
+            # can skip the same partitions every time, so the rate is varied at random.
             cap_per_s = min(
                 needed_per_s / self._random.uniform(0.4, 1.6), settings.higher_cap_per_s
             )
@@ -454,8 +474,8 @@ class ProducerWindows:
     def _update_backlog(self, window: _Window, batches: Batches, now_s: float) -> None:
         """Starts, continues or ends the backlog of a window that has just become full.
 
-        There is a backlog if the window refilled promptly, no backlog was disproved recently, the
-        window holds less than a WAL file, and it seems to leave records behind.
+        There is a backlog if the producer refilled its window promptly, and seems to have more
+        records than the window could take.
         """
         backlog = window.backlog
         seems_behind = self._refilled_promptly(window, now_s)
@@ -463,42 +483,41 @@ class ProducerWindows:
             # Only sizes suggested this backlog. A steady load has equally large requests too, but
             # they shrink when early uploads bring responses sooner.
             seems_behind &= window.in_flight_bytes >= _FULL_SHARE * backlog.window_bytes
-            if not seems_behind and backlog.since_s == backlog.seen_s:
-                window.refuted_s = now_s
-        if not (
-            seems_behind
-            and now_s - window.refuted_s > _EVIDENCE_S
-            # A wider window fills files by itself.
-            and 0 < window.in_flight_bytes < self._settings.file_bytes
-            and window.leaves_records_behind(now_s)
-        ):
+            was_seen_only_once = backlog.since_s == backlog.seen_s
+            if not seems_behind and was_seen_only_once:
+                window.refuted_s = now_s  # The first early upload has disproved the backlog.
+        was_refuted_recently = now_s - window.refuted_s <= _EVIDENCE_S
+        # A window of a whole WAL file or more fills files by itself, and needs no early uploads.
+        is_below_file_size = 0 < window.in_flight_bytes < self._settings.file_bytes
+        may_have_backlog = seems_behind and not was_refuted_recently and is_below_file_size
+        if not (may_have_backlog and window.leaves_records_behind(now_s)):
             window.backlog = None
             return
         if backlog is None or now_s - backlog.seen_s > _EVIDENCE_S:
             backlog = window.backlog = _Backlog(since_s=now_s, counted_s=now_s)
         backlog.seen_s = now_s
-        window.pacing.rest(now_s + _EVIDENCE_S)
+        window.pacing.rest(now_s + _EVIDENCE_S)  # A producer that is behind is not asked to pause.
         backlog.window_requests, backlog.window_bytes = window.size, window.in_flight_bytes
         if batches:
             size_bytes = window.in_flight[-1].size_bytes
             backlog.client_setting = _helpful_setting(batches, size_bytes, self._clock.now_ms())
 
     def _serve_waiting(self, client: Client, window: _Window, now_s: float) -> None:
-        """Serves a client that waits for each write: uploads early once it has sent all it will.
+        """Asks for an early upload for a client that waits for the result of each write.
 
-        It also extends the record of the client's wait, from which reports are made, and suspends
-        the client's pacing.
+        The upload starts once the client has sent all the requests that it sends together. The
+        method also updates `window.waiting`, from which the client is reported as behind, and
+        suspends the client's pacing.
         """
         if (waiting := window.waiting) is None or now_s - waiting.seen_s > _REPORT_AFTER_S:
             waiting = window.waiting = _Backlog(since_s=now_s, counted_s=now_s)
         waiting.seen_s = now_s
         waiting.requests += 1
-        waiting.window_requests, waiting.window_bytes = (
-            len(window.in_flight),
-            window.in_flight_bytes,
-        )
+        waiting.window_requests = len(window.in_flight)
+        waiting.window_bytes = window.in_flight_bytes
         window.pacing.rest(now_s + _EVIDENCE_S)
         if window.turns.wants_upload(now_s, self._settings.interval_s):
+            # `flush_early` returns the time by which the cap delays the upload.
             waiting.held_s += max(
                 writer.flush_early(client, now_s, self._settings.cap_per_s)
                 for writer in self._writers
@@ -507,24 +526,27 @@ class ProducerWindows:
     def _choose_cap_per_s(self, window: _Window, backlog: _Backlog) -> float:
         """Returns the most uploads a second that the request which has just arrived may cause.
 
-        Two kinds of producer get the higher cap. One has a single request in flight, and so needs
-        an upload for each request; it qualifies once the usual cap has failed to end its backlog,
-        and while its batches are both large and old. The other sends one partition in each request,
-        and has so many partitions that it needs more than even the higher cap.
+        That is the usual cap, or the higher cap for two kinds of producer. The choice of the higher
+        cap is also noted in `backlog`.
         """
         settings = self._settings
+        # With a single request in flight, a producer needs an upload for each request. It gets the
+        # higher cap if its batches are large and old, and the usual cap has not ended its backlog.
         is_stuck_with_window_of_one = (
             window.size == 1
             and window.in_flight[-1].is_overdue
             and backlog.seen_s - backlog.since_s >= _HURRY_AFTER_S
         )
+        # A producer that sends one partition in each request gets the higher cap if it has so many
+        # partitions that it would need even more.
         if (
             not is_stuck_with_window_of_one
             and window.rotation.uploads_per_s(window.size) <= settings.higher_cap_per_s
         ):
             return settings.cap_per_s
         if not backlog.has_higher_cap:
-            backlog.has_higher_cap, backlog.held_s = True, 0.0
+            backlog.has_higher_cap = True
+            backlog.held_s = 0.0  # From here on, only delays by the higher cap count.
         return settings.higher_cap_per_s
 
     def _flush_early(
@@ -539,20 +561,21 @@ class ProducerWindows:
 
         At first a file must have a whole window, which needs the fewest uploads. If the backlog
         lasts for `_SPLIT_AFTER_S`, half a window is enough, so that one half is uploaded while the
-        other is received or committed. The cap must then allow two uploads in a round trip, or the
-        halves wait for each other.
+        other is received or committed. The window is split only if the cap allows two uploads in a
+        round trip, since the halves would otherwise wait for each other.
 
         Returns the seconds by which the cap delays the upload.
         """
         requests_per_file, in_flight = window.size, len(window.in_flight)
-        if (
-            backlog.seen_s - backlog.since_s >= _SPLIT_AFTER_S
-            and writer.policy.round_trip_s * cap_per_s >= 2
-        ):
-            # Of an odd number, the smaller half is the one that fills the window.
-            requests_per_file = max(1, (requests_per_file + (in_flight < requests_per_file)) // 2)
-        if not (window.size and requests_per_file <= in_flight):
+        has_backlog_lasted = backlog.seen_s - backlog.since_s >= _SPLIT_AFTER_S
+        uploads_per_round_trip = writer.policy.round_trip_s * cap_per_s
+        if has_backlog_lasted and uploads_per_round_trip >= 2:
+            # A window of 5 is split into 3 requests, and then the 2 that fill the window.
+            half = (window.size + 1) // 2 if in_flight < window.size else window.size // 2
+            requests_per_file = max(1, half)
+        if not window.size or in_flight < requests_per_file:  # A size of 0 means unknown.
             return 0.0
+        # The writer closes its file only if that has all of the last `requests_per_file` requests.
         return writer.flush_early(client, window.in_flight[-requests_per_file].arrived_s, cap_per_s)
 
     def _report(self, client: Client, window: _Window, backlog: _Backlog) -> None:
@@ -564,7 +587,8 @@ class ProducerWindows:
         client_id, duration_s = window.client_id, backlog.seen_s - backlog.since_s
         if duration_s < _REPORT_AFTER_S or backlog.seen_s == backlog.counted_s:
             return
-        settings, is_limited_by_cap = self._settings, backlog.held_s >= _LIMITED_SHARE * duration_s
+        settings = self._settings
+        is_limited_by_cap = backlog.held_s >= _LIMITED_SHARE * duration_s
         cap_per_s = settings.higher_cap_per_s if backlog.has_higher_cap else settings.cap_per_s
         producer = ProducerBehind(
             client_id=client_id,
@@ -601,9 +625,11 @@ def _helpful_setting(batches: Batches, size_bytes: int, now_ms: int) -> str:
         return "max.request.size" if size_bytes >= _FULL_REQUEST_BYTES else "batch.size"
     ((_, header),) = batches
     max_ms = header[Field.MAX_TIMESTAMP]
-    # A batch that reaches up to the present had room for all that there was.
+    # A large batch was full, and left records behind, if its newest record is older than the time
+    # that the batch spans. A batch that reaches up to the present had room for all records.
     span_ms = max_ms - header[Field.BASE_TIMESTAMP]
     if size_bytes >= _LARGE_BATCH_BYTES and abs(now_ms - max_ms) >= span_ms:
         return "batch.size"
-    # librdkafka needs a request for each partition. Idempotence allows no more than five.
+    # Larger batches would not help, as when librdkafka sends a request for each partition. More
+    # requests in flight would, but an idempotent producer cannot have more than five.
     return "" if header[Field.PRODUCER_ID] >= 0 else "max.in.flight.requests.per.connection"

@@ -83,9 +83,11 @@ class Withdrawal:
         self._node_id = node_id
         self._view = view
         self._peer = peer
+        # While withdrawn: the failing dependency, its error, and its successful probes in a row.
         self._failing: str | None = None
         self._cause = ""
         self._successes = 0
+        # A dependency's name -> until when it counts as slow for the witnesses too.
         self._slow_until_s: dict[str, float] = {}
 
         def on_change(_: object) -> None:
@@ -129,16 +131,19 @@ class Withdrawal:
         now_s = asyncio.get_running_loop().time
         began_s, comparisons = now_s(), 0
         while self._others() and (failure := await _probe_error(dependency)):
-            # If probes fail at once, several comparisons are needed, so that together they outlast
-            # the backoff of a reconnection, which is up to 1.2 s.
+            # One comparison is enough once the failure has lasted for a while. Probes that fail at
+            # once need several comparisons, to outlast a reconnection's backoff of up to 1.2 s.
             needed_comparisons = 1 if now_s() - began_s >= 2 * _PROBE_S else _COMPARISONS
             if now_s() < self._slow_until_s.get(name, 0.0):
                 needed_comparisons = _COMPARISONS_WHILE_SLOW
             if comparisons >= needed_comparisons:
                 return failure if self._others() else None
-            if (works := await self._works_elsewhere(name)) is False:
+            works_elsewhere = await self._works_elsewhere(name)
+            if works_elsewhere is False:
                 break
-            if works or now_s() - began_s >= _UNWITNESSED_S:
+            # None means that a witness was silent. That counts as a success only after
+            # `_UNWITNESSED_S`, by when a dead witness would have lost its lease.
+            if works_elsewhere or now_s() - began_s >= _UNWITNESSED_S:
                 comparisons += 1
             await asyncio.sleep(_COMPARISON_PAUSE_S)
         return None
@@ -155,7 +160,9 @@ class Withdrawal:
         others = self._others()
         witnesses = random.sample(others, min(len(others), _WITNESSES))
         answers = await asyncio.gather(*(self._ask(broker.broker_id, name) for broker in witnesses))
-        return any(answers) or (None if None in answers else False)
+        if any(answers):
+            return True
+        return None if None in answers else False
 
     async def _ask(self, broker_id: int, name: str) -> bool | None:
         """Returns whether a witness's probe of a dependency succeeds; None if the witness is silent.

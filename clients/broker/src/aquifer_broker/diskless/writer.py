@@ -222,13 +222,15 @@ class WalWriter:
         self.adds_to_transactions = committer.adds_to_transactions
         self._clock = clock
         self._file_bytes = settings.file_bytes
+        # With more than this being uploaded, only full files are closed.
         self._backlog_bytes = settings.buffer_bytes // 2
         self._node_id = node_id
         self._view = view
         self._committer = committer
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
-        # A restored database can repeat both epochs of a file id. Bit 62 is left for `WalFileId.repeat`.
+        # The sequence numbers of file ids. They start at random, because a restored database can
+        # repeat both the WAL epoch and the broker epoch. Bit 62 is left for `WalFileId.repeat`.
         self._sequences = itertools.count(secrets.randbits(61))
         self._streams: dict[_StreamKey, dict[Write, None]] = {}
         # For each stream of an idempotent producer, the lowest sequence that it has to retry. The
@@ -238,11 +240,12 @@ class WalWriter:
         )
         self._has_failed = False
         self._open: _File | None = None
-        self._last_connections: list[Hashable] = []
+        self._last_connections: list[Hashable] = []  # Those that wrote to the previous file.
         self._uploading_bytes = 0
+        # The timer that closes the open file, and the time for which it is set.
         self._timer = self._loop.call_soon(self._on_timer)
         self._timer_s: float | None = None
-        self._review: asyncio.Handle | None = None
+        self._review: asyncio.Handle | None = None  # A scheduled call of `_close_if_due`.
 
     @property
     def is_empty(self) -> bool:
@@ -269,12 +272,14 @@ class WalWriter:
     async def add_all(self, batches: Sequence[NewBatch], request: WriteRequest) -> list[Write]:
         """Buffers one or more validated batches, waiting for room, and returns a `Write` for each.
 
-        The batches wait for room together. If that would refuse all of them, because one must be
-        refused or they do not fit into the buffer together, they are added one by one. A refused
-        batch is returned with its error as its result.
+        A refused batch is returned with its error as its result. The batches normally wait for room
+        together. They are added one by one if any of them must be refused, so that the others can
+        succeed, or if together they are larger than the buffer.
         """
         contents = [data for _, _, data in batches]
-        room = _room((sum(map(len, contents)), ENTRY_BYTES * len(contents), 0))
+        size_bytes, entry_bytes = sum(map(len, contents)), ENTRY_BYTES * len(contents)
+        extra_bytes = 0
+        room = _room((size_bytes, entry_bytes, extra_bytes))  # A faster constructor of `Room`.
         writes = [
             Write(partition, _key(partition, header, request.connection), request, header)
             for partition, header, _ in batches
@@ -285,6 +290,7 @@ class WalWriter:
         is_too_large = room.size_bytes + room.entry_bytes > self.buffer.capacity
         if len(batches) > 1 and (refusal is not None or is_too_large):
             return [write for batch in batches for write in await self.add_all([batch], request)]
+        # The outcome is the room that the batches were given, or their error.
         outcome: Room | CommitResult = refusal or room
         if refusal is None and not self.buffer.try_acquire(room):
             outcome = await self._await_room(room, writes, request)
@@ -387,7 +393,8 @@ class WalWriter:
         request.track(writes, self)
         streams, max_bytes = self._streams, self._full_bytes()
         for entry in zip(writes, contents, strict=True):
-            write, size_bytes = entry[0], len(entry[1])
+            write, data = entry
+            size_bytes = len(data)
             streams.setdefault(write.key, {})[write] = None
             if (file := self._open) is None or file.size_bytes + size_bytes > max_bytes:
                 self._close_file()
@@ -424,6 +431,7 @@ class WalWriter:
         except UnavailableError as error:
             return CommitResult(ErrorCode.kafka_storage_error, error.message)
         if (refusal := self._refusal_if_pointless(writes, request)) is not None:
+            # The producer has disconnected during the wait, or an earlier batch of it has failed.
             self.buffer.give_back(room)
         return refusal or room
 
@@ -437,17 +445,21 @@ class WalWriter:
         if (file := self._open) is not None and file.size_bytes >= self._full_bytes():
             self._close_file()
         if (file := self._open) is None or self._uploading_bytes > self._backlog_bytes:
-            return
+            return  # The end of an upload calls this method again.
         # Timers have a resolution of a millisecond, and can be early by a part of it.
-        policy, now_s = self.policy, self._loop.time() + 0.0005
-        if (due_s := policy.due_s(file.opened_s)) <= now_s:
+        now_s = self._loop.time() + 0.0005
+        policy = self.policy
+        due_s = policy.due_s(file.opened_s)
+        if due_s <= now_s:
             # A due file waits a little for the rest of a request, or for a producer of the previous
             # file that is about to write again.
             connections = self._last_connections
+            # Connections are dropped until one is found that is about to write.
             while connections and not self.is_expected(connections[-1], policy.closed_s):
                 connections.pop()
             is_arriving = any(request.is_arriving for request in file.requests)
-            due_s = policy.due_s(file.opened_s, is_arriving, bool(connections))
+            due_s = policy.due_s(file.opened_s, is_arriving, is_expected=bool(connections))
+            # While uploads are slow, files are spaced out further.
             due_s = max(due_s, policy.closed_s + self._pace.spacing_s(now_s))
         if due_s <= now_s:
             self._close_file()
@@ -496,6 +508,8 @@ class WalWriter:
             has_commit_pending = any(
                 write.is_sent and write.result is None for write, _ in file.batches
             )
+            # The closing policy counts a file as under way until its first commit has a result.
+            # Without a commit in progress, the file stops counting here.
             if not has_commit_pending:
                 self._end(file)
             if running:
@@ -566,6 +580,7 @@ class WalWriter:
         Sections are sorted by leader, topic id and partition. A leader's partitions are adjacent so
         that the leader can read them with one request.
         """
+        # Topic id -> partition index -> the batches' contents and their writes.
         topics: dict[bytes, dict[int, tuple[list[bytes], list[Write]]]] = defaultdict(dict)
         for write, data in file.batches:
             if write.result is not None:
@@ -574,17 +589,18 @@ class WalWriter:
             if (group := topics[topic_id].get(partition_index)) is None:
                 topics[topic_id][partition_index] = [data], [write]
             else:
-                group[0].append(data)
-                group[1].append(write)
+                contents, writes = group
+                contents.append(data)
+                writes.append(write)
         by_leader: dict[int, list[tuple[WalSection, list[Write]]]] = defaultdict(list)
         leaders = Leaders(self._view)
         for _, groups in sorted(topics.items()):
             for partition_index in sorted(groups):
                 contents, writes = groups[partition_index]
                 partition = writes[0].partition
-                by_leader[leaders.of(partition)[0]].append(
-                    (_section((partition, contents)), writes)
-                )
+                leader, _epoch = leaders.of(partition)
+                section = _section((partition, contents))
+                by_leader[leader].append((section, writes))
         return [group for leader in sorted(by_leader) for group in by_leader[leader]]
 
     def _commit_stored(self, file: _File) -> None:
@@ -594,17 +610,20 @@ class WalWriter:
         uploaded. So this also sends batches of later files that were uploaded first. Each batch
         names the one before it in its stream as its predecessor.
         """
+        # Clear the flag if all remembered failures have expired or been retried.
         self._has_failed = self._has_failed and bool(self._lowest_failed_sequences)
         ready: list[StoredBatch] = []
         for key in {write.key: None for write, _ in file.batches}:
             predecessor = None
             for write in self._streams.get(key, ()):
                 if (coordinates := write.stored) is None:
-                    break
+                    break  # This batch is not uploaded yet, so the rest of the stream must wait.
                 if not write.is_sent:
                     write.is_sent = True
                     if predecessor is None and self._has_failed and self._follows_failure(write):
-                        # Naming itself obliges the batch to continue the producer's sequence.
+                        # An earlier batch has failed, and this one must not overtake its retry. A
+                        # batch with any predecessor must continue the producer's sequence, so the
+                        # batch names itself as its predecessor.
                         predecessor = coordinates
                     ready.append(self._stored_batch_of(write, coordinates, predecessor))
                 predecessor = coordinates
@@ -668,6 +687,8 @@ class WalWriter:
                 file.upload.reschedule(file.closed_s + _ABANDON_AFTER_S)
         elif not file.without_result:
             telemetry.record_stage("commit", self._loop.time() - file.stored_s)
+        # The closing policy counts a file as under way until the first result of a batch that was
+        # sent to the committer, or until all of its batches have failed.
         if write.is_sent or not file.without_result:
             self._end(file)
         write.file = write.stored = None

@@ -120,7 +120,7 @@ class GroupCache:
         """
         group = entry.group
         self._record(entry)
-        if group is None:
+        if group is None:  # The id has a classic group, which the coordinator holds, or no group.
             if (classic := self._coordinator.get(entry.group_id)) and classic.unsaved:
                 await self._save_classic(entry, classic)
             return
@@ -130,6 +130,7 @@ class GroupCache:
             group.empty_since_ms = self._clock.now_ms()
         needed_revision = group.revision
         async with self._locked(entry):
+            # During the wait for the lock, the group may have been deleted or written.
             if entry.group is group and entry.saved_revision < needed_revision:
                 revision = group.revision
                 await self._put(entry, encode_group(group))
@@ -147,7 +148,7 @@ class GroupCache:
             if (record := group.unsaved) is None:
                 return
             if entry.failed_saves != failed_saves_before:
-                # Otherwise each caller in the queue would add a deadline to the wait of the next.
+                # If every waiting caller tried a store that is down, their timeouts would add up.
                 raise GroupRefusedError(ErrorCode.coordinator_not_available)
             try:
                 if group.size_bytes < THREAD_FROM_BYTES:
@@ -174,7 +175,8 @@ class GroupCache:
     async def while_empty(self, entry: Entry) -> AsyncIterator[None]:
         """Keeps members from joining during the block; fails with NON_EMPTY_GROUP if there are any.
 
-        While the entry is not `ready`, `load` waits for the lock that this holds.
+        A join must first `load` the entry. The entry is marked as not `ready` during the block, so
+        `load` waits for the entry's lock, which is held until the block ends.
         """
         async with self._locked(entry):
             if self.is_empty(entry):
@@ -182,6 +184,7 @@ class GroupCache:
                 yield
                 entry.ready = True
                 return
+        # This is raised outside `_locked`, which would discard the entry.
         raise GroupRefusedError(ErrorCode.non_empty_group)
 
     async def delete(self, entry: Entry) -> None:
@@ -221,15 +224,16 @@ class GroupCache:
         stored = StoredGroup(secrets.randbits(62) + 1 if document else 0, document)
         entry.unconfirmed_version = stored.version
         while not await self._try_put(entry, stored):
-            pass
+            pass  # The view was outdated and has caught up, so the write is tried again.
         entry.version, entry.unconfirmed_version = stored.version, None
 
     async def _try_put(self, entry: Entry, stored: StoredGroup) -> bool:
         """Writes the group once, and returns whether that succeeded.
 
-        The store refuses the write if a broker has registered that this broker's view lacks,
-        because the group may have moved there. This then waits for the view to catch up and returns
-        False, so that the write may be retried. Any other fenced write raises NOT_COORDINATOR.
+        The store refuses the write if this broker's view lacks a newly registered broker, because
+        the group may have moved to the new broker. In that case the method waits for the view to
+        catch up and returns False, so that the caller can retry. It raises NOT_COORDINATOR if the
+        view does not catch up in time, or if the write is fenced for another reason.
         """
         self._check_cached(entry)
         coordination = self._placement.coordination(entry.group_id)
@@ -237,7 +241,8 @@ class GroupCache:
             await self._store.put(entry.group_id, stored, entry.version, coordination)
         except (ConcurrentUpdateError, PreconditionError) as error:
             needed_view_version = int(error.metadata.get("clusterVersion", 0))
-            if needed_view_version > coordination.cluster_version and await self._view.wait_until(
+            was_view_outdated = needed_view_version > coordination.cluster_version
+            if was_view_outdated and await self._view.wait_until(
                 lambda: self._view.version >= needed_view_version, _VIEW_WAIT_S
             ):
                 return False

@@ -75,7 +75,8 @@ def encode_classic(group_id: str, record: GroupRecord) -> str:
 def decode(document: str, now_ms: int) -> HeartbeatGroup | GroupRecord:
     """Restores a group from its document: a classic group as a `GroupRecord`, any other as a `HeartbeatGroup`."""
     values = json.loads(document)
-    # Stored by 0.7.0: a classic group beside the fields of an empty consumer group.
+    # Stored by 0.7.0: a classic group together with the fields of an empty consumer group. So the
+    # key "classic" decides the type, even if the document has other keys.
     if (classic := values.get("classic")) is None:
         return _heartbeat_group(values, now_ms)
     if "packed" in classic:

@@ -54,7 +54,8 @@ class Footprint:
             check(GROUP_SUBSCRIPTIONS, self.size_bytes + growth_bytes)
         members_per_subscription = self._regex_subscriptions
         is_added = new.regex_subscription and new.regex_subscription not in members_per_subscription
-        # If the replaced member was the only user of its subscription, the count stays the same.
+        # The number of distinct regex subscriptions is limited. It grows if the member adds one,
+        # unless the replaced member was the only user of another, which then goes away.
         if is_added and members_per_subscription[old.regex_subscription] != 1:
             check(GROUP_REGEXES, len(members_per_subscription) + 1)
         return growth_bytes

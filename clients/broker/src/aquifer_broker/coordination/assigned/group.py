@@ -95,16 +95,21 @@ class HeartbeatGroup:
         self._by_instance_id: dict[str, Member] = {}
         # How many members have each partition assigned, or are still revoking it.
         self._holder_counts: Counter[PartitionKey] = Counter()
+        # Regex -> the names of the topics that it matches. An unresolved regex is missing.
         self._regex_matches: Mapping[str, frozenset[str]] = {}
+        # The names of the subscribed topics and their estimated memory, as of the last assignment.
         self._subscribed: set[str] = set()
         self._subscribed_bytes = 0
         self._is_target_outdated = False
-        self._assigned_ms: int | None = None
+        self._assigned_ms: int | None = None  # When an outdated target was last updated.
         # No session can expire before this time.
         self._quiet_until_ms = 0
+        # The cluster's topics by name, and their version, as last passed to `observe`.
         self._topics: Mapping[str, TopicInfo] = {}
         self._topics_version: int | None = None
+        # Member id -> when its session was last renewed.
         self._seen_ms: dict[str, int] = {}
+        # Member id -> when it was told to revoke or rejoin, which starts its rebalance timeout.
         self._rebalancing_since_ms: dict[str, int] = {}
 
     @property
@@ -188,10 +193,11 @@ class HeartbeatGroup:
             reserve(MEMORY_PER_BYTE * growth_bytes + newly_subscribed_bytes)
             self._replace(before, member)
         else:
-            # The request changes nothing, so the two are equal. Work on the group's own object, and
-            # keep the copy as the state before.
+            # `before` is the object in `self.members`, and `member` is an equal copy. The steps
+            # below must change the object in `self.members`, so the two swap roles.
             member, before = before, member
         self._assign(settings, now_ms)
+        # If the new target is delayed, the member must still lose the topics that it dropped.
         if self._is_target_outdated and _subscription(member) != _subscription(before):
             self._narrow_target(member)
         self._reconcile(member, request.owned, now_ms)
@@ -199,8 +205,9 @@ class HeartbeatGroup:
             member.min_commit_epoch = member.epoch
         if is_join or member != before:
             self._note_change(member)
-        # After a lost response, a client repeats its subscription or its previous epoch, so either
-        # makes the assignment be sent again.
+        # The assignment is left out if this coordinator has heard from the member before, the
+        # member's epoch and partitions are unchanged, and the request has no subscription. A client
+        # that lost a response repeats its subscription or old epoch, and so gets the assignment.
         knows_assignment = (
             member.member_id in self._seen_ms
             and (request.epoch, before.assigned) == (member.epoch, member.assigned)
@@ -263,9 +270,11 @@ class HeartbeatGroup:
 
         It also notes the earliest session deadline for `is_quiet`.
         """
-        expired, self._quiet_until_ms = [], now_ms + _MAX_QUIET_MS
+        expired = []
+        self._quiet_until_ms = now_ms + _MAX_QUIET_MS
         for member_id, member in self.members.items():
             timeout_ms = member.classic_session_timeout_ms or settings.session_timeout_ms
+            # A member without a heartbeat yet has a session that began when the group was loaded.
             deadline_ms = self._seen_ms.get(member_id, self.active_ms) + timeout_ms
             rebalancing_ms = now_ms - self._rebalancing_since_ms.get(member_id, now_ms)
             if now_ms > deadline_ms or rebalancing_ms > member.rebalance_timeout_ms:
@@ -296,8 +305,9 @@ class HeartbeatGroup:
     def _joining_member(self, request: Heartbeat, settings: MembershipSettings) -> Member:
         """Returns the existing member that a join continues, or a new one that is not in the group yet.
 
-        A join continues the member with its member id, or else the static member with its instance
-        id. That static member must have left, unless either side uses the classic protocol.
+        The member is looked up by the request's member id, and then by its instance id. A static
+        member that is found by instance id is taken over, and must have left first. That rule is
+        waived if the static member or the request uses the classic protocol.
         """
         known = self.members.get(request.member_id)
         if known is not None and known.instance_id != request.instance_id:
@@ -310,7 +320,7 @@ class HeartbeatGroup:
                     f"the group has reached its limit of {settings.max_size} members",
                 )
             member = Member(member_id=request.member_id, instance_id=request.instance_id)
-        elif known is None:
+        elif known is None:  # A new member id takes over a static member's instance id.
             # The classic protocol has no way to release an instance id.
             is_classic = member.classic_session_timeout_ms or request.classic_session_timeout_ms
             if member.epoch != STATIC_LEAVE_EPOCH and not is_classic:
@@ -354,15 +364,18 @@ class HeartbeatGroup:
         return sum(MATCH_BYTES + PARTITION_BYTES * len(topic.partitions) for topic in topics)
 
     def _narrow_target(self, member: Member) -> None:
-        """Removes from a member's outdated target the topics that it has unsubscribed from or may not describe.
+        """Limits a member's target to the topics that it still subscribes to and may describe.
 
-        It does nothing while the member's regex is unresolved.
+        This bridges the time until the group's outdated target is computed again. Nothing changes
+        while the member's regex is unresolved, since the member's topics are then unknown.
         """
         if member.target and (not member.regex or member.regex in self._regex_matches):
             topics = filter(None, map(self._topics.get, self._topics_of(member)))
-            wanted = {topic.topic_id for topic in topics}
-            member.target = {partition for partition in member.target if partition[0] in wanted}
-            # The next assignment must run even if the subscription changes back.
+            wanted_ids = {topic.topic_id for topic in topics}
+            # A partition is a pair of topic id and number.
+            member.target = {partition for partition in member.target if partition[0] in wanted_ids}
+            # Clearing the digest makes the assignor run next time, even if the subscription has
+            # changed back by then.
             self.inputs = ""
 
     def _member_in_epoch(self, request: Heartbeat) -> Member:
@@ -372,7 +385,8 @@ class HeartbeatGroup:
         consumer group, that member must own only partitions that are still assigned to it.
         """
         member = self.member(request.member_id, request.instance_id)
-        missed_response = request.epoch == member.previous_epoch < member.epoch and (
+        has_previous_epoch = request.epoch == member.previous_epoch < member.epoch
+        missed_response = has_previous_epoch and (
             self.kind is GroupType.SHARE
             or (request.owned is not None and request.owned <= member.assigned)
         )
@@ -425,9 +439,13 @@ class HeartbeatGroup:
         return now_ms - self._assigned_ms >= _ASSIGNMENT_INTERVAL_MS
 
     def _assign(self, settings: MembershipSettings, now_ms: int) -> None:
-        """Computes a new target and raises the group epoch, if that is due and the assignor's inputs have changed.
+        """Computes a new target and raises the group epoch, if the target is outdated.
 
-        It uses the configured assignor that most members ask for, and the first in a tie.
+        The computation is put off while a regex is unresolved, and in a large group until
+        `_ASSIGNMENT_INTERVAL_MS` after the last one. Target and epoch stay as they are if the
+        assignor's inputs turn out to be unchanged.
+
+        The configured assignor that most members ask for is used. In a tie, the first one wins.
         """
         if not self._is_assignment_due(now_ms):
             return
@@ -448,30 +466,28 @@ class HeartbeatGroup:
         self.revision += 1
 
     def _assignor_inputs(self, assignor: str) -> tuple[dict[str, dict[KafkaUuid, int]], str]:
-        """Returns each member's subscribed topics with their partition counts, and a digest of these inputs.
+        """Returns the assignor's inputs (member id -> topic id -> partition count) and a digest.
 
-        Members with equal subscriptions share one object, which is resolved once. It also updates
-        the group's set of subscribed topics and their estimated memory.
+        As a side effect, it updates the group's subscribed topics and their estimated memory.
         """
+        # Subscription -> its partition counts and their digest. Each is resolved only once.
         resolved: dict[object, tuple[dict[KafkaUuid, int], bytes]] = {}
         subscriptions, digest = {}, hashlib.sha256(assignor.encode())
         self._subscribed = set()
         for member in sorted(self.members.values(), key=_stable_id):
-            if (counts_and_digest := resolved.get(key := _subscription(member))) is None:
-                names = sorted(filter(self._topics.__contains__, self._topics_of(member)))
+            subscription = _subscription(member)
+            if subscription not in resolved:
+                names = sorted(name for name in self._topics_of(member) if name in self._topics)
                 self._subscribed.update(names)
                 topics = [self._topics[name] for name in names]
                 partition_counts = {topic.topic_id: len(topic.partitions) for topic in topics}
                 text = repr([(topic_id.raw, count) for topic_id, count in partition_counts.items()])
-                counts_and_digest = resolved[key] = (
-                    partition_counts,
-                    hashlib.sha256(text.encode()).digest(),
-                )
-            subscriptions[member.member_id] = counts_and_digest[0]
-            digest.update(_stable_id(member).encode() + counts_and_digest[1])
-        self._subscribed_bytes = self._topics_bytes(self._subscribed) + MATCH_BYTES * sum(
-            map(len, self._regex_matches.values())
-        )
+                resolved[subscription] = (partition_counts, hashlib.sha256(text.encode()).digest())
+            partition_counts, counts_digest = resolved[subscription]
+            subscriptions[member.member_id] = partition_counts
+            digest.update(_stable_id(member).encode() + counts_digest)
+        match_count = sum(map(len, self._regex_matches.values()))
+        self._subscribed_bytes = self._topics_bytes(self._subscribed) + MATCH_BYTES * match_count
         return subscriptions, digest.hexdigest()
 
     def _reconcile(self, member: Member, owned: set[PartitionKey] | None, now_ms: int) -> None:
@@ -485,12 +501,14 @@ class HeartbeatGroup:
             self._unhold(member.assigned)
             member.assigned = member.target
             self._holder_counts.update(member.assigned)
-        # A pending revocation completes before the next one starts.
-        while revoking := member.revoking or member.assigned - member.target:
+        # First finish a pending revocation, then revoke the assigned partitions outside the target.
+        while revoking := member.revoking or (member.assigned - member.target):
             member.assigned, member.revoking = member.assigned - revoking, revoking
-            if owned is None or not owned.isdisjoint(revoking):
+            may_still_own_revoked = owned is None or not owned.isdisjoint(revoking)
+            if may_still_own_revoked:
                 self._rebalancing_since_ms.setdefault(member.member_id, now_ms)
                 return
+            # The member has given up partitions, so its commits from older epochs must be refused.
             member.min_commit_epoch = self.epoch
             self._end_revocation(member)
         self._rebalancing_since_ms.pop(member.member_id, None)

@@ -46,10 +46,11 @@ class TopicPatterns:
     def __init__(self, view: ClusterView) -> None:
         self.version = 0
         self._view = view
-        self._partition_counts = dict(map(_shape, view.topics.values()))
+        self._partition_counts = dict(map(_shape, view.topics.values()))  # By topic id.
+        # The names of all topics. None after a change of topics, until `resolve` lists them again.
         self._names: frozenset[str] | None = None
         self._patterns: WeakValueDictionary[str, Pattern] = WeakValueDictionary()
-        self._turn = asyncio.Lock()
+        self._turn = asyncio.Lock()  # Only one regex at a time is matched.
         view.on_change(self._note_change)
 
     def pattern(self, regex: str) -> Pattern:
@@ -76,10 +77,10 @@ class TopicPatterns:
                 self._names = frozenset(self._view.topics)
             names, old_matches = self._names, pattern.matches or frozenset()
             checks_limits = pattern.matches is None and not is_stored
-            new_matches = await self._match(
-                pattern.regex, names - (pattern.tested or set()), checks_limits
-            )
-            if (matches := (old_matches & names) | new_matches) != pattern.matches:
+            untested_names = names - (pattern.tested or set())
+            new_matches = await self._match(pattern.regex, untested_names, checks_limits)
+            matches = (old_matches & names) | new_matches  # Deleted topics drop out.
+            if matches != pattern.matches:
                 pattern.matches = matches
             pattern.tested = names
 
@@ -95,9 +96,8 @@ class TopicPatterns:
             async with self._turn:
                 started_s = time.thread_time()
                 try:
-                    fullmatch = (checked_regex if checks_limits else compiled_regex)(
-                        regex
-                    ).fullmatch
+                    compiled = checked_regex(regex) if checks_limits else compiled_regex(regex)
+                    fullmatch = compiled.fullmatch
                     while pending:
                         if fullmatch(name := pending.pop()):
                             matching.add(name)
@@ -116,9 +116,10 @@ class TopicPatterns:
         """Raises `version` and drops the cached names if a topic was created, deleted or extended."""
         for topic in change.deleted_topics:
             self._partition_counts.pop(topic.topic_id, None)
-        changed = dict(map(_shape, change.topics))
-        if change.deleted_topics or not changed.items() <= self._partition_counts.items():
-            self._partition_counts |= changed
+        partition_counts = dict(map(_shape, change.topics))
+        are_counts_known = partition_counts.items() <= self._partition_counts.items()
+        if change.deleted_topics or not are_counts_known:
+            self._partition_counts |= partition_counts
             self._names = None
             self.version += 1
 

@@ -49,9 +49,11 @@ class GroupCoordinator:
     """Coordinates the classic groups that hash to this broker, and their offsets.
 
     By itself it keeps groups only in memory. Its subclass `UnifiedCoordinator` makes them durable:
-    `flush` stores a group's `unsaved` record. `placement` says whether this broker coordinates a
-    group. Its `refusal` is the error code if not, and its `coordination` raises that error or
-    returns the claim with which the store fences writes.
+    `flush` stores a group's `unsaved` record.
+
+    `placement` says whether this broker coordinates a group. `placement.refusal` returns NONE if it
+    does, and otherwise the error code. `placement.coordination` raises that error, or returns a
+    token with which the store fences the writes of a former coordinator.
     """
 
     _is_durable = False
@@ -85,17 +87,18 @@ class GroupCoordinator:
         return list(self._groups.values())
 
     async def usage(self, group_id: str) -> GroupUsage | None:
-        """Describes how a group uses its offsets; None if there is no group, as for commits without members.
+        """Describes whether a group is empty, since when, and which topics it reads.
 
-        The subscribed topics in the result are None, meaning unknown, unless the group is empty or
-        is a stable group of consumers. It loads the group if necessary, and may be called inside
-        `writing`.
+        Returns None if the group is unknown or no member has ever joined it. The topics are known
+        only for an empty group and for a stable group of consumers, and are otherwise None.
+
+        The subclass loads the group if necessary. The method may be called inside `writing`.
 
         Raises:
             GroupRefusedError: this broker does not coordinate the group.
             UnavailableError, TimeoutError: the group could not be loaded.
         """
-        self._placement.coordination(group_id)
+        self._placement.coordination(group_id)  # Raises unless this broker is the coordinator.
         group = self._groups.get(group_id)
         if group is None or group.protocol_type is None:
             return None
@@ -139,7 +142,9 @@ class GroupCoordinator:
         reaches the waiting members through the group.
         """
         self._record_size_and_set_timer(group)
-        if group.unsaved is not unsaved_before and self._groups.get(group.group_id) is group:
+        has_new_record = group.unsaved is not unsaved_before
+        # `join` does not keep a new group whose first request was refused, so that is not stored.
+        if has_new_record and self._groups.get(group.group_id) is group:
             await self.flush(group.group_id)
         return await answer
 
@@ -158,7 +163,7 @@ class GroupCoordinator:
                 unknown = ErrorCode.unknown_member_id
                 return JoinResult(error=unknown, member_id=request.identity.member_id)
             group = self._new_group(group_id)
-            group.checkpoint(_now_ms())
+            group.checkpoint(_now_ms())  # Gives the new group an unsaved record, to be stored.
         try:
             self._check_growth(group, group.join_growth_bytes(request))
         except GroupLimitError as error:
@@ -285,10 +290,12 @@ class GroupCoordinator:
         Unlike an ordinary commit, it may name no member, and may come during a rebalance (KIP-447).
         """
         error = self._check_commit(group_id, identity, generation_id)
-        if error is ErrorCode.group_max_size_reached:
+        if error is ErrorCode.group_max_size_reached:  # There is no memory for a new group.
             return error
-        if generation_id < 0 and not identity.member_id and identity.group_instance_id is None:
+        names_no_member = not identity.member_id and identity.group_instance_id is None
+        if generation_id < 0 and names_no_member:
             return ErrorCode.none
+        # TxnOffsetCommit reports the old epoch of a KIP-848 member with the classic error code.
         if error is ErrorCode.stale_member_epoch:
             return ErrorCode.illegal_generation
         return ErrorCode.none if error is ErrorCode.rebalance_in_progress else error
@@ -310,11 +317,11 @@ class GroupCoordinator:
             if group is not None and group.state is not GroupState.EMPTY:
                 return ErrorCode.non_empty_group
             if known:
-                # The group goes before its offsets, so that a member that joins now starts a new
-                # group, and commits after the deletion.
+                # The group is deleted before its offsets. A member that joins in between starts a
+                # new group, and its commits wait for the lock until the old offsets are gone.
                 await self._delete_group(group_id)
-            # This also runs for an unknown group. An earlier request may have deleted the group and
-            # then failed, and this call waits until the bucket records that deletion.
+            # A deletion of offsets is also recorded in the bucket. An earlier request may have
+            # failed before that step, so the deletion is repeated even for an unknown group.
             await self.delete_offsets(group_id, None, coordination)
             return ErrorCode.none if known else ErrorCode.group_id_not_found
 
@@ -396,7 +403,7 @@ class GroupCoordinator:
             timer.cancel()
         if (deadline_ms := group.next_tick_ms()) is not None:
             member_count = len(group.members) + len(group.members.pending)
-            # A tick visits every member, so those of a large group are spaced out.
+            # A tick visits every member, so a large group's timer is delayed to tick less often.
             deadline_ms += member_count // _MEMBERS_PER_PAUSE_MS
             self._timers[group.group_id] = asyncio.get_running_loop().call_at(
                 deadline_ms / 1000, self._tick, group

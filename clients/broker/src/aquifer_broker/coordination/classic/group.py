@@ -85,8 +85,10 @@ class Group:
         self._join_deadline_ms: int | None = None
         # How much longer the initial delay may be extended; None outside that delay.
         self._initial_delay_left_ms: int | None = None
+        # Whether a member has joined since the initial delay began or was last extended.
         self._member_added_in_delay = False
         self._sync_deadline_ms: int | None = None
+        # No session and no pending member expires before this time.
         self._earliest_expiry_ms: int | None = None
         self._assignments_bytes = 0
         self._clock = clock or SystemClock()
@@ -95,6 +97,7 @@ class Group:
         self._is_durable = is_durable
         # The callbacks that wait for a record to be stored, oldest first.
         self._after_save: list[tuple[GroupRecord, _AfterSave]] = []
+        # The last generation for which the leader has sent assignments.
         self._assigned_generation_id = 0
 
     def restore(self, record: GroupRecord, now_ms: int) -> None:
@@ -109,7 +112,8 @@ class Group:
             self.state = GroupState.STABLE
             self.protocol_name, self.members.leader_id = record.protocol_name, record.leader_id
         elif record.empty_since_ms is None:
-            # Its members were too large to store, so it counts as empty from now on.
+            # The group had members, but they were too large to store. It counts as empty from now
+            # on, and the checkpoint stores that time.
             self.checkpoint(now_ms)
         else:
             self.empty_since_ms = record.empty_since_ms
@@ -140,19 +144,22 @@ class Group:
 
         A failure goes to all waiting callbacks, and leaves `unsaved` for a retry.
         """
-        released_count = len(self._after_save)
-        if error is ErrorCode.none and record is self.unsaved:
+        if error is not ErrorCode.none:
+            released_count = len(self._after_save)
+        elif record is self.unsaved:
             self.unsaved = None
-        elif error is ErrorCode.none:
-            # A newer record is unsaved, so only the callbacks up to this record's own are released.
-            # If it has none, all keep waiting.
-            positions = (n for n, (saved, _) in enumerate(self._after_save, 1) if saved is record)
-            released_count = next(positions, 0)
-        done, self._after_save = (
-            self._after_save[:released_count],
-            self._after_save[released_count:],
-        )
-        for _, then in done:
+            released_count = len(self._after_save)
+        else:
+            # A newer record is still unsaved. Only the callbacks of `record` and of older records
+            # are released. If `record` has no callback, all callbacks keep waiting.
+            released_count = 0
+            for position, (awaited_record, _) in enumerate(self._after_save, 1):
+                if awaited_record is record:
+                    released_count = position
+                    break
+        released = self._after_save[:released_count]
+        self._after_save = self._after_save[released_count:]
+        for _, then in released:
             then(error, now_ms)
 
     @property
@@ -204,11 +211,13 @@ class Group:
             return ErrorCode.invalid_session_timeout
         if self.state is GroupState.DEAD:
             return ErrorCode.coordinator_not_available
-        is_known_static = self.members.static_id(request.identity.group_instance_id) is not None
-        if member_id not in self.members and not is_known_static and self._is_full(member_id):
+        static_id = self.members.static_id(request.identity.group_instance_id)
+        is_new_member = member_id not in self.members and static_id is None
+        if is_new_member and self._is_full(member_id):
             return ErrorCode.group_max_size_reached
         protocol_names = [name for name, _ in request.protocols]
-        own_id = self.members.static_id(request.identity.group_instance_id) or member_id
+        # A member that rejoins may change its protocols, so only the other members must agree.
+        own_id = static_id or member_id
         if not self.members.supports(request.protocol_type, protocol_names, excluded_id=own_id):
             return ErrorCode.inconsistent_group_protocol
         return ErrorCode.none
@@ -303,9 +312,8 @@ class Group:
         self.members.rename(member, member_id)
         self._update(member, request, reply)
         self._touch(member, now_ms)
-        if self.state is not GroupState.STABLE or not self._keeps_assignment(
-            member, previous_subscription
-        ):
+        is_stable = self.state is GroupState.STABLE
+        if not (is_stable and self._keeps_assignment(member, previous_subscription)):
             self._prepare_rebalance(now_ms)
             return
 
@@ -337,14 +345,13 @@ class Group:
     def _restarted_static_result(self, member: Member, request: JoinRequest) -> JoinResult:
         """Returns the JoinGroup response for a restarted static member, in the same generation.
 
-        A leader is told to skip the assignment if it supports that (KIP-814). Otherwise it is not
-        told that it leads.
+        The assignments stay as they are, so a restarted leader must not compute new ones. A leader
+        that supports KIP-814 is told to skip that step. An older client is not told that it leads.
         """
         is_leader = member.member_id == self.members.leader_id
         result = self._join_result(member)
         if not is_leader:
             return result
-        # An old client that saw itself as leader would compute an assignment that is never applied.
         return replace(
             result,
             leader_id=result.leader_id if request.can_skip_assignment else "",
@@ -504,13 +511,15 @@ class Group:
     def _prepare_rebalance(self, now_ms: int) -> None:
         """Starts a rebalance unless one is under way, and ends its join phase if all members have joined.
 
-        A group that was empty waits for the initial delay, and any other for the longest rebalance
-        timeout.
+        In the join phase, a group that was empty waits for the initial delay. New members extend
+        that delay, in total up to the longest rebalance timeout of the members. Any other group
+        waits at most for the longest rebalance timeout.
         """
         if self.state is GroupState.PREPARING_REBALANCE:
             self._complete_join_if_all_here(now_ms)
             return
         if self.state is GroupState.COMPLETING_REBALANCE:
+            # The unfinished generation is given up, so members that await assignments must rejoin.
             for member in self.members:
                 member.assignment = b""
                 self._answer_waiting_sync(member, ErrorCode.rebalance_in_progress, now_ms)
@@ -658,7 +667,7 @@ class Group:
             self.members.remove(member)
         self.members.pending.clear()
         self.unsaved, self._after_save = None, []
-        self._become_empty()
+        self._become_empty()  # Clears the deadlines, but also sets the state to Empty.
         self.state = GroupState.DEAD
 
     def _touch(self, member: Member, now_ms: int) -> None:

@@ -32,12 +32,14 @@ class GroupMembers:
 
     def __init__(self) -> None:
         self._members: dict[str, Member] = {}
-        self._static: dict[str, str] = {}
+        self._static: dict[str, str] = {}  # Instance id -> member id.
         self.pending: dict[str, int] = {}
         """Member ids given out that have not joined yet, with their deadline in ms."""
         self.leader_id: str | None = None
         self._members_bytes = 0
+        # Protocol name -> how many members support it.
         self._supporters_by_protocol: Counter[str] = Counter()
+        # The members that had not joined when `all_joined` last scanned the group.
         self._last_missing_ids: list[str] = []
 
     @property
@@ -67,8 +69,9 @@ class GroupMembers:
         if identity.group_instance_id is not None and known_id is None:
             return ErrorCode.unknown_member_id
         if known_id is not None and known_id != identity.member_id:
-            # Fencing is fatal to a client. If its id is later than the known one, it was not
-            # replaced: an earlier coordinator issued that id and lost it, so the client may rejoin.
+            # Normally a newer instance has replaced the client, which is then fenced for good. But
+            # if the client's member id is the newer one, an earlier coordinator issued that id and
+            # failed to store it. The client may then rejoin.
             is_lost = is_later(identity.member_id, known_id)
             return ErrorCode.unknown_member_id if is_lost else ErrorCode.fenced_instance_id
         if identity.member_id not in self._members:
@@ -127,7 +130,8 @@ class GroupMembers:
         """Whether all members have joined."""
         if self.pending:
             return False
-        # The members that were missing last time are enough to say no, without a scan for each join.
+        # To avoid a scan of all members for each join, first check the members that the last scan
+        # found missing. Only when none of them is missing any more is the group scanned again.
         while self._last_missing_ids:
             member = self._members.get(self._last_missing_ids[-1])
             if member is not None and member.join_reply is None:
@@ -150,7 +154,11 @@ class GroupMembers:
     def supports(
         self, protocol_type: str, names: Iterable[str], excluded_id: str | None = None
     ) -> bool:
-        """Whether every member except `excluded_id` has `protocol_type`, and all of them support one of `names`."""
+        """Whether a member with `protocol_type` and the protocols `names` fits the other members.
+
+        The other members are all except `excluded_id`. They must have the same protocol type, and
+        at least one protocol in `names` must be supported by every one of them.
+        """
         names = set(names)
         if not protocol_type or not names:
             return False
@@ -161,11 +169,16 @@ class GroupMembers:
             return True
         excluded = self._members.get(excluded_id or "")
         excluded_protocols = _names(excluded) if excluded else set()
-        other_count = len(self) - (excluded is not None)
-        return any_other.protocol_type == protocol_type and any(
-            self._supporters_by_protocol[name] - (name in excluded_protocols) == other_count
-            for name in names
-        )
+        other_count = len(self) if excluded is None else len(self) - 1
+        if any_other.protocol_type != protocol_type:  # All members have the same type.
+            return False
+        for name in names:
+            other_supporters = self._supporters_by_protocol[name]
+            if name in excluded_protocols:
+                other_supporters -= 1
+            if other_supporters == other_count:
+                return True
+        return False
 
     def select_protocol(self, current: str | None = None) -> str | None:
         """The protocol that most members prefer among those that all support; `current` wins a tie."""
@@ -174,7 +187,8 @@ class GroupMembers:
         }
         votes: Counter[str] = Counter()
         for member in self:
-            votes.update([next(name for name, _ in member.protocols if name in common)])
+            preferred = next(name for name, _ in member.protocols if name in common)
+            votes[preferred] += 1
         return max(votes, key=lambda name: (votes[name], name == current), default=None)
 
     @property

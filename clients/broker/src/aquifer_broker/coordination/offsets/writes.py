@@ -75,8 +75,8 @@ class CoordinatedOffsets:
     async def _written(self, write: Awaitable[None]) -> bool:
         """Awaits a write, and returns whether it was applied.
 
-        If it was refused because brokers have registered, this returns False once the view shows
-        them.
+        The service refuses the write if this broker's view lacks a newly registered broker. The
+        method then waits until the view has caught up, and returns False.
         """
         try:
             await write

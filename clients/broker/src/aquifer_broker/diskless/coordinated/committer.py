@@ -1,9 +1,10 @@
 """Commits a broker's uploaded batches through the batch coordinator that owns one shard.
 
 A batch's *predecessor* is its producer's previous batch, if that had no result yet. The coordinator
-answers EARLY to a batch that it cannot decide yet, as before its predecessor has arrived. The batch
-is then sent again, and after `_GAP_WAIT_S` as its *last try*. A producer is *unverified* in a
-partition if the coordinator has refused a batch because the partition was not in its transaction.
+answers EARLY if it cannot decide on a batch yet, for example because the predecessor has not
+arrived. The batch is then sent again. After `_GAP_WAIT_S` it is marked as a *last try*, which tells
+the coordinator that this broker will not wait any longer. A batch is *unverified* if the
+coordinator has refused it because its partition was not in the producer's transaction.
 """
 
 import asyncio
@@ -143,18 +144,18 @@ class CoordinatorCommitter:
         self._on_committed = on_committed
         self._max_stalled = max_stalled
         self._is_stalled = False
-        self._shedding: asyncio.TimerHandle | None = None
+        self._shedding: asyncio.TimerHandle | None = None  # The timer that will call `_shed`.
         self._in_flight: Sequence[_Pending] = ()
         self._loop = asyncio.get_running_loop()
         self._pending: dict[Coordinates, _Pending] = {}
-        # By log, producer id and epoch, the lowest sequence whose transaction was not verified.
+        # (log, producer id, producer epoch) -> the lowest sequence of an unverified batch.
         self._first_unverified_sequences: LRUCache[tuple[LogKey, int, int], int] = LRUCache(
             _REFUSED_PRODUCERS
         )
         self._changed = asyncio.Event()
         self._is_sending = False
-        self._failing_since_s = inf
-        self._failure = ""
+        self._failing_since_s = inf  # When the outage began; infinity unless failing.
+        self._failure = ""  # The message of the last failed request.
 
     @property
     def is_failing(self) -> bool:
@@ -237,19 +238,21 @@ class CoordinatorCommitter:
                 self._complete(pending, _STALLED_IN_DOUBT if pending.is_in_doubt else _STALLED)
 
     def _prepare_transactional(self, pending: _Pending, added: Addition | None) -> None:
-        """Sets up a transactional batch, which is not sent before its partition's addition (`added`) has succeeded.
+        """Sets up a transactional batch, so that it cannot overtake its producer's earlier batches.
 
-        A batch that must follow an earlier one is made *strict*: it must continue the producer's
-        sequence. That holds after an unverified batch, and, if the partition is added implicitly,
-        for any sequence but 0.
+        `added` is this broker's addition of the partition to the transaction (KIP-890), and the
+        batch is not sent until that has succeeded. It is None if this broker adds nothing.
+
+        If the producer must have sent an earlier batch, this batch is made *strict*: the
+        coordinator accepts it only if it continues the producer's sequence.
         """
         pending.transactional_id, pending.added = pending.options.transactional_id, added
         sequence = pending.sequence
-        # Where partitions are added implicitly, each transaction has its own epoch, and so starts
-        # at sequence 0.
-        first_sequence = (
-            self._first_unverified_sequences.get(pending.producer, sequence) if added is None else 0
-        )
+        # With KIP-890, each transaction has its own producer epoch, and starts at sequence 0.
+        first_sequence = 0
+        if added is None:
+            # Otherwise the batch must not skip an earlier one that was refused as unverified.
+            first_sequence = self._first_unverified_sequences.get(pending.producer, sequence)
         if sequence > first_sequence and not pending.commit.has_predecessor:
             pending.is_strict = True
             pending.commit = pending.commit._replace(has_predecessor=True)
@@ -288,7 +291,8 @@ class CoordinatorCommitter:
         is left for later while that addition is under way, before its `due_s`, or if the request is
         full.
         """
-        for pending in [pending for pending in self._pending.values() if pending.added is not None]:
+        with_addition = [pending for pending in self._pending.values() if pending.added is not None]
+        for pending in with_addition:
             if pending.added is not None and pending.added.done():
                 failure, pending.added = pending.added.result(), None
                 if failure is not None:
@@ -299,15 +303,16 @@ class CoordinatorCommitter:
         for pending in self._pending.values():
             if pending.added is not None or pending.due_s > now_s:
                 continue
-            # A request has one transactional id for each producer id. A batch with another one
-            # waits, so that a client that claims another's producer id cannot share its verification.
             transactional_id = pending.transactional_id
-            if (
-                transactional_id is None
-                or transactional_ids.setdefault(pending.producer_id, transactional_id)
-                == transactional_id
-            ):
+            if transactional_id is None:
                 due.append(pending)
+            else:
+                # A request has one transactional id for each producer id, and a batch with a
+                # different transactional id waits. Otherwise a client that uses another client's
+                # producer id would be checked against that other client's transaction.
+                id_in_request = transactional_ids.setdefault(pending.producer_id, transactional_id)
+                if id_in_request == transactional_id:
+                    due.append(pending)
             if (
                 len(due) == COORDINATOR_REQUEST.most
                 or len(transactional_ids) == _MAX_TRANSACTIONAL_IDS
@@ -331,7 +336,8 @@ class CoordinatorCommitter:
         """
         now_s, commits = self._loop.time(), []
         for pending in due:
-            # The timer would report a definite failure, although this request may commit the batch.
+            # The outage timer would report a batch that is not in doubt as surely not committed.
+            # This request may commit the batch, so the timer must not fire.
             if pending.timer is not None and not pending.is_in_doubt:
                 pending.stop_timer()
             is_last_try = pending.last_try_s <= now_s
@@ -348,14 +354,14 @@ class CoordinatorCommitter:
             self._in_flight = ()
         self._failing_since_s = inf
         produced_bytes: defaultdict[str, int] = defaultdict(int)
+        # The cache is usually empty, and this flag then saves a lookup for each batch.
         has_unverified = bool(self._first_unverified_sequences)
         for pending, result in zip(due, results, strict=True):
             code, base_offset, time_ms, log_start_offset = result
-            if not code:
+            if not code:  # The batch is committed.
                 produced_bytes[pending.topic] += pending.stored.size_bytes
-                self._on_committed(
-                    pending.commit.key, base_offset + pending.header[Field.LAST_OFFSET_DELTA] + 1
-                )
+                next_offset = base_offset + pending.header[Field.LAST_OFFSET_DELTA] + 1
+                self._on_committed(pending.commit.key, next_offset)
                 if has_unverified:
                     self._first_unverified_sequences.pop(pending.producer, None)
                 message = None
@@ -368,6 +374,8 @@ class CoordinatorCommitter:
                 pending.last_try_s = min(pending.last_try_s, self._loop.time() + _GAP_WAIT_S)
             else:
                 if code == Code.TRANSACTION_ABORTABLE:
+                    # The batch is unverified. Its sequence is remembered, so that later batches of
+                    # the producer cannot be committed without it.
                     lowest = self._first_unverified_sequences.get(
                         pending.producer, pending.sequence
                     )
@@ -393,7 +401,7 @@ class CoordinatorCommitter:
         for pending in sent:
             pending.is_in_doubt = True
         for pending in self._pending.values():
-            # The wait for a predecessor starts anew, because one at another broker is held up too.
+            # The outage also delays predecessors at other brokers, so the wait for them restarts.
             pending.last_try_s = inf
             self._start_timer(pending)
 
@@ -417,8 +425,10 @@ class CoordinatorCommitter:
 def _refusal(pending: _Pending, result: Result) -> CommitResult:
     """Converts the coordinator's refusal of a batch into the error and message for its producer.
 
-    A strict batch that did not follow its predecessor is out of order. A client that is too old for
-    TRANSACTION_ABORTABLE gets INVALID_TXN_STATE.
+    The coordinator answers KAFKA_STORAGE_ERROR if a batch's predecessor is missing. A *strict*
+    batch has no real predecessor and only had to continue its producer's sequence, so it gets
+    OUT_OF_ORDER_SEQUENCE_NUMBER instead. A client that is too old for TRANSACTION_ABORTABLE gets
+    INVALID_TXN_STATE.
     """
     code = ErrorCode(result.error_code)
     if code is ErrorCode.kafka_storage_error and pending.is_strict:

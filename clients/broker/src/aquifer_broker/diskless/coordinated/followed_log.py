@@ -32,8 +32,8 @@ class FollowedLog:
     """Applies the coordinator's updates to one tail, and works out the position to send back.
 
     After a change of coordinator, the tail is *unverified* until its last batch has been fetched
-    again and found equal. `_version` is that of the last update, or -1, which asks for an update at
-    once.
+    again and found equal. Each update has a *version*, which the next position repeats. `_version`
+    holds it, or is -1 to ask the coordinator for an update at once.
 
     Attributes:
         journal_bounds: The bounds in the last update; None before the first.
@@ -83,11 +83,11 @@ class FollowedLog:
     def proposal(self) -> Bounds | None:
         """Returns the bounds that this broker wants the journal to record, or None if it has them already.
 
-        Any broker may raise the log start. Only the home raises the released offset and the leader
-        epoch.
+        Any broker may raise the log start. Only the home (`is_assigned_leader`) raises the released
+        offset and the leader epoch, and only if the journal has no newer leader epoch.
         """
         recorded, partition = self.journal_bounds, self.partition
-        if recorded is None:
+        if recorded is None:  # No update has arrived yet, so the home proposes only its epoch.
             return Bounds(partition.leader_epoch) if partition.is_assigned_leader else None
         bounds, epoch = recorded, partition.info.leader_epoch
         if self.wanted_start > recorded.log_start_offset:
@@ -129,22 +129,25 @@ class FollowedLog:
         The tail must have reached the update's released offset.
 
         Returns:
-            Whether the partition's role may change, because the tail has reached the journal's end
-                for the first time in the journal's leader epoch.
+            True if the tail has reached the journal's end for the first time in the journal's
+                leader epoch. The caller must then reconsider the partition's role.
 
         Raises:
             DivergedError: The tail must be discarded.
             CorruptDataError: An entry is damaged.
         """
         _, version, bounds, journal_end, entries = update
-        log, partition, has_new_bounds = self.log, self.partition, bounds != self.journal_bounds
+        log, partition = self.log, self.partition
+        has_new_bounds = bounds != self.journal_bounds
         tail_end = log.log_end_offset
         if has_new_bounds or journal_end < tail_end:
             self._check_bounds(update)
         if self._is_unverified or (entries and offset_of(entries) != tail_end):
+            # Verifies the tail if necessary, and keeps only the entries that follow the tail's end.
             entries = self._continuation(update)
         if entries:
-            # The home will read the entries' WAL files to tier them, so it tells the downloads.
+            # The home will tier the batches, so it announces them to the WAL downloads. Newly
+            # committed batches are also prefetched (`expect_soon`), unlike those of the first load.
             expect = self._downloads.expect_soon if partition.is_ready else self._downloads.expect
             log.extend(entries, expect if partition.is_assigned_leader else None)
             tail_end = log.log_end_offset
@@ -153,10 +156,12 @@ class FollowedLog:
         if has_new_bounds:
             self.journal_bounds = bounds
             log.diskless.release(bounds.released_offset)
+            # Released records that are not deleted are in remote storage.
             if bounds.released_offset > bounds.log_start_offset:
                 log.update_highest_offset_in_remote_storage(bounds.released_offset - 1)
             log.journal_released_offset = bounds.released_offset
             log.waiters.note_change()
+        # A compacted topic serves its released records only from remote storage.
         log.hide_compactable()
         is_complete = tail_end == journal_end and not self._is_unverified
         self._version = version if is_complete else -1
@@ -182,9 +187,11 @@ class FollowedLog:
     def _continuation(self, update: Update) -> bytes:
         """Returns those of the update's entries that come after the tail's end.
 
-        An unverified tail is verified here, by comparing its last entry with the update's. The
-        result is empty if the update answers the position of an earlier tail, and would leave a
-        gap.
+        This also verifies an unverified tail, by comparing the tail's last entry with the same
+        entry in the update.
+
+        The result is empty if the entries would leave a gap. That happens if the update was meant
+        for an earlier tail of the partition, which had a higher position.
         """
         log = self.log
         # For an unverified tail, this is the last offset of its last batch.
@@ -195,8 +202,8 @@ class FollowedLog:
             )
         )
         if not entries or offset_of(entries[0]) > offset:
-            # A released entry cannot be compared, but counts as verified: it is in the journal's
-            # mirror in the bucket, so no rebuild changes it.
+            # If the tail's last entry is released, the coordinator does not send it. The tail then
+            # counts as verified: the entry is in the journal's mirror, so no rebuild changes it.
             self._is_unverified &= offset >= update.bounds.released_offset
             return b""
         if self._is_unverified:
@@ -204,11 +211,12 @@ class FollowedLog:
                 raise DivergedError(f"the journal has another batch at offset {offset}")
             self._is_unverified = False
         elif (base_offset := offset_of(entries[0])) < offset:
+            # A batch may straddle the tail's end only if the tail is empty and begins there.
             if log.last_entry or log.log_start_offset < offset:
                 raise CorruptDataError(
                     f"the journal has a batch across offset {offset}, where the copy ends"
                 )
-            # The log start is inside this batch, which is copied whole.
+            # The tail holds whole batches, so it restarts at the batch that contains the log start.
             log.restart_at(base_offset, base_offset)
         return b"".join(entries)
 

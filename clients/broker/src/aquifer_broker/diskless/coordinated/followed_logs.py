@@ -61,7 +61,9 @@ class FollowedLogs:
 
     The creator of this object must enter `loops`. While no consumer reads, the loop that asks for
     updates *rests*: it sleeps between requests. A *paused* tail is left out of the requests while
-    it restarts from remote storage or backs off after a failure.
+    it restarts from remote storage or backs off after a failure. A *dirty* tail has its position
+    sent with the next request, which is made at once. Waiters for updates use `_progress`, which is
+    woken after each request.
     """
 
     def __init__(
@@ -84,6 +86,7 @@ class FollowedLogs:
         self._tasks = tasks
         self._logs: dict[LogKey, FollowedLog] = {}
         self._paused: set[FollowedLog] = set()
+        # The tails that lack a batch which this broker has already acknowledged to its producer.
         self._lacking_acknowledged: set[FollowedLog] = set()
         self._restarts = restarts
         self._progress = LogWaiters()
@@ -92,9 +95,11 @@ class FollowedLogs:
         self._last_success_s = self._now_s()
         self._readers = readers
         self._last_dirty_s = -inf
+        # The tails that the next pass of `_evict_idle` checks. A change of its log adds a tail.
         self._to_review: ChangedLogs[FollowedLog] = ChangedLogs()
         self._session = FollowSession(client, self._position_of, self._mark_all_unverified)
         self._ends = EndOffsets(shard, client)
+        # Asks the coordinator up to which offset the journal's mirror in the bucket covers a log.
         self._mirrored_ends: RequestBatcher[LogKey, int] = RequestBatcher(
             lambda keys: client.sync(keys, mirrored=True), most_together=_MIRRORED_TOGETHER
         )
@@ -134,6 +139,7 @@ class FollowedLogs:
         if self._is_down:
             return set(partitions)
         keys = {log_key(tip.topic_id, tip.partition): tip for tip in partitions}
+        # Each check tells whether a tail has caught up. A log whose end is unknown has no check.
         checks: dict[LogKey, Callable[[], bool]] = {}
         with suppress(TimeoutError):
             async with asyncio.timeout(_CATCH_UP_S):
@@ -146,10 +152,10 @@ class FollowedLogs:
         return {tip for key, tip in keys.items() if key not in checks or not checks[key]()}
 
     def _request_update(self, key: LogKey, end_offset: int) -> Callable[[], bool]:
-        """Asks the coordinator for an update of a tail, since only an update shows the log start.
+        """Asks the coordinator for a new update of a tail, and returns a predicate to wait for.
 
-        Returns a predicate that is true once that update has arrived and the tail has reached
-        `end_offset`.
+        The predicate is true once that update has arrived and the tail has reached `end_offset`.
+        Even a tail that has all records needs the update, because the log start may have moved.
         """
         next_request = self._session.requests + 1
         if (followed := self._logs.get(key)) is not None:
@@ -160,8 +166,8 @@ class FollowedLogs:
     def note_acknowledged(self, key: LogKey, end_offset: int) -> None:
         """Notes that a producer is about to be told of a commit that ends at `end_offset`.
 
-        The batch's journal entry may reach the tail later than that, so fetches must wait for the
-        entry.
+        The batch's journal entry may reach the tail only after the producer has its response. A
+        fetch must not miss an acknowledged batch, so it waits until the tail has that offset.
         """
         followed = self._logs.get(key)
         if followed is not None and end_offset > (log := followed.log).acknowledged_end:
@@ -204,7 +210,8 @@ class FollowedLogs:
         end_offset = followed.log.log_end_offset
         if self._is_down or await self._mirrored_ends.answer(followed.key) < end_offset:
             raise _unavailable(followed, "has not mirrored")
-        # A later update proves that the tail is of the journal that was mirrored.
+        # The tail could have come from another journal than the mirrored one, as before a rebuild.
+        # A new update that the tail accepts rules that out.
         is_verified = self._request_update(followed.key, end_offset)
         with suppress(TimeoutError):
             async with asyncio.timeout(_CATCH_UP_S):
@@ -286,17 +293,18 @@ class FollowedLogs:
         return self._logs
 
     async def _evict_idle(self) -> None:
-        """Drops idle tails, and sends again the positions and bounds that are still unanswered.
+        """Drops idle tails, and contacts the coordinator for tails that still need an answer.
 
         A tail is idle if its partition is not assigned to this broker and no consumer has read it
-        for `_IDLE_S`. A tail that is marked in `_to_review` is checked again in the next pass.
+        for `_IDLE_S`. A tail needs an answer if it has had no update yet, or has bounds to propose.
         """
-        if not self._sweeps.is_due(len(self._to_review)):
+        if not self._sweeps.is_due(len(self._to_review)):  # With many tails, some runs are skipped.
             return
         now_s = self._now_s()
         for followed in self._to_review.take():
             partition = followed.partition
             if not partition.is_assigned:
+                # The tail may become idle, so the next pass checks it too.
                 self._to_review.mark(followed)
             if partition.was_read:
                 partition.was_read, followed.read_s = False, now_s
@@ -309,23 +317,25 @@ class FollowedLogs:
     async def _follow(self) -> None:
         """Makes one request for updates and applies the response.
 
-        The loop then rests only if the response had all outstanding updates, no tail was marked
-        dirty within `_REST_S`, and no consumer is fetching. During a rest, `_resume` is registered
-        in `readers.resting`, so that the next fetch calls it.
+        The next request follows at once, unless the loop may rest. During a rest, `_resume` is
+        registered in `readers.resting`, so that the next fetch calls it and ends the rest.
         """
         resting, may_rest = self._readers.resting, False
         try:
             if not (self._logs or self._session.has_news):
                 self._last_success_s = self._now_s()
                 return
-            updates = await self._session.updates(may_wait=self._resume not in resting)
-            may_rest = await self._apply_all(updates)
+            # A fetch may be waiting for the first request after a rest, so that is no long poll.
+            was_resting = self._resume in resting
+            updates = await self._session.updates(may_wait=not was_resting)
+            has_all_updates = await self._apply_all(updates)
             self._last_success_s = self._now_s()
             self._lacking_acknowledged = set(
                 filter(_lacks_acknowledged, self._lacking_acknowledged)
             )
-            may_rest &= self._last_success_s - self._last_dirty_s > _REST_S
-            may_rest &= not self._readers.are_present
+            was_dirty_recently = self._last_success_s - self._last_dirty_s <= _REST_S
+            has_consumers = self._readers.are_present
+            may_rest = has_all_updates and not was_dirty_recently and not has_consumers
             if not may_rest:
                 self._follower.wake()
         finally:
@@ -352,21 +362,23 @@ class FollowedLogs:
     async def _apply_all(self, updates: Sequence[Update]) -> bool:
         """Applies the updates of one response to their tails.
 
-        It yields to the event loop only after every `_STEP_BYTES` of entries, so that a waiting
-        fetch is normally woken once.
+        It yields to the event loop only after every `_STEP_BYTES` of entries. A fetch that waits
+        for several tails is thus normally woken once, and not once for each tail.
 
         Returns:
-            True if the response had updates and evidently left none outstanding: it was small, and
-                it brought each updated tail to the journal's end.
+            True if the coordinator evidently has nothing more to send: the response had updates,
+                was at most `_STEP_BYTES` large, and brought each of its tails to the journal's end.
         """
         size_bytes, is_complete = 0, bool(updates)
         for update in updates:
+            # The coordinator repeats an update until it is sent the tail's new position.
             self._session.tell(update.key)
             followed = self._logs.get(update.key)
             if followed is not None and followed not in self._paused:
                 self._apply(followed, update)
                 is_complete &= followed.is_complete
-            if (size_bytes := size_bytes + len(update.entries)) > _STEP_BYTES:
+            size_bytes += len(update.entries)
+            if size_bytes > _STEP_BYTES:
                 size_bytes, is_complete = 0, False
                 await asyncio.sleep(0)
         return is_complete
@@ -382,7 +394,8 @@ class FollowedLogs:
                 self._pause(followed, update.bounds)
             return
         try:
-            if followed.apply(update):
+            may_change_role = followed.apply(update)
+            if may_change_role:
                 self._tails.reconsider(followed.partition)
         except DivergedError as error:
             partition = str(followed.log.topic_id_partition)

@@ -32,7 +32,8 @@ class EntryReader:
         offset = offsets.start
         async with self._turn:
             while offset < offsets.stop:
-                # The call tells the session to forget every other log that it may still follow.
+                # `_followed` has the logs that the coordinator's session may still follow. The call
+                # removes all but this one. The key is added first, in case the call fails.
                 self._followed.add(key)
                 updates = await self._client.follow(
                     self._session,
@@ -43,12 +44,12 @@ class EntryReader:
                 )
                 self._followed = {key}
                 if updates and updates[0].bounds.released_offset > offset:
+                    # Everything up to here has been released, so start again after it.
                     found, offset = [], updates[0].bounds.released_offset
                     continue
                 entries = split_entries(updates[0].entries if updates else b"")
-                if not (
-                    more := [*takewhile(lambda entry: offset_of(entry) < offsets.stop, entries)]
-                ):
+                more = list(takewhile(lambda entry: offset_of(entry) < offsets.stop, entries))
+                if not more:
                     raise UnavailableError(
                         f"the batch coordinator has not sent offset {offset} of {log_name(key)};"
                         " check it and PostgreSQL"

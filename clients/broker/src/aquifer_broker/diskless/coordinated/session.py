@@ -40,8 +40,9 @@ class FollowSession:
         self._client = client
         self._position_of = position_of
         self._on_opening = on_opening
-        self._id: int | None = None
-        self._dirty: dict[LogKey, None] = {}
+        self._id: int | None = None  # None until the coordinator has opened the session.
+        self._dirty: dict[LogKey, None] = {}  # The logs whose positions are to be sent, in order.
+        # Set during a long poll. Making this timeout expire cancels the request.
         self._waiting: asyncio.Timeout | None = None
 
     @property
@@ -59,16 +60,20 @@ class FollowSession:
     async def updates(self, *, may_wait: bool = True) -> list[Update]:
         """Sends the changed positions, and returns the updates that the tails lack.
 
-        The coordinator repeats a log's update until `tell` has the log's new position sent. Returns
-        an empty list if `tell` cancelled the request, or if the coordinator does not know the
-        session; in that case the next call opens a new one.
+        After applying an update, call `tell` for its log. The coordinator repeats the update until
+        it gets the log's new position.
+
+        The result is empty if `tell` cancelled the request. It is also empty if the coordinator
+        does not know the session, and the next call then opens a new session.
 
         Raises:
             AquiferError: The coordinator is unavailable.
         """
-        opens, session = self._id is None, self._id or secrets.randbits(62) + 1
+        opens = self._id is None
+        session = self._id or secrets.randbits(62) + 1
         if opens:
             self._dirty = dict.fromkeys(self._on_opening())
+        # The logs in this request. They become dirty again unless the request succeeds.
         unconfirmed = list(islice(self._dirty, COORDINATOR_REQUEST.most))
         positions, forgotten = [], []
         for key in unconfirmed:
@@ -77,10 +82,14 @@ class FollowSession:
                 forgotten.append(key)
             else:
                 positions.append(position)
-        # An urgent request expects an answer at once, as a position with a negative version does.
-        # It is never cancelled, so constant changes cannot starve it.
-        is_urgent = opens or self.has_news or any(position.version < 0 for position in positions)
-        is_urgent |= not may_wait
+        # An urgent request is answered at once, and is not a long poll. `tell` never cancels it, so
+        # constant changes cannot starve it.
+        is_urgent = (
+            not may_wait
+            or opens
+            or self.has_news  # More positions have changed than fit this request.
+            or any(position.version < 0 for position in positions)  # A tail wants an update now.
+        )
         self.requests += 1
         try:
             with suppress(TimeoutError):
@@ -96,7 +105,7 @@ class FollowSession:
                     )
                     self._id, unconfirmed = session, []
                     return updates
-        except ConcurrentUpdateError:
+        except ConcurrentUpdateError:  # The coordinator does not know the session.
             self._id = None
         finally:
             self._waiting = None

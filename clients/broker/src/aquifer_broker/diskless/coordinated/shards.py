@@ -77,7 +77,7 @@ class ShardSessions:
         self._max_stalled_batches = max_stalled_batches
         self._restarts = asyncio.Semaphore(_RESTARTS)
         self._sessions: dict[int, ShardSession] = {}
-        self._hosted: dict[TopicIdPartition, int] = {}
+        self._hosted: dict[TopicIdPartition, int] = {}  # Followed partition -> its shard.
         partitions.add_listener(LeadershipListener(on_hosted=self._add, on_stopped=self._remove))
         partitions.demand.register_follower(self._catch_up)
 
@@ -111,7 +111,10 @@ class ShardSessions:
         }
         if not refusals:
             return None
-        return next(filter(None, map(refusals.get, map(self._shard_of, partitions))), None)
+        for partition in partitions:
+            if shard_refusal := refusals.get(self._shard_of(partition)):
+                return shard_refusal
+        return None
 
     def commit(self, batches: Sequence[StoredBatch]) -> None:
         by_shard: defaultdict[int, list[StoredBatch]] = defaultdict(list)

@@ -33,8 +33,9 @@ class CoordinatorVotes:
 
     A broker votes against a coordinator only while it reaches another. The metadata service counts
     the votes. A vote outlasts the fault by `_HOLD_S`, so that no shard moves back to a coordinator
-    whose network path comes and goes. It ends earlier if the coordinator answers and either owns a
-    shard or is needed because every coordinator that answers has this broker's vote.
+    whose network path comes and goes. A vote against a coordinator that answers again ends earlier
+    in two cases: the coordinator owns a shard, or this broker has voted against every coordinator
+    that answers.
 
     The creator of this object must enter `loop`.
 
@@ -51,6 +52,7 @@ class CoordinatorVotes:
         self._clients = clients
         self._view = view
         self._peers = peers
+        # This broker's votes: a coordinator's address -> when the vote against it expires.
         self._held_until_s: dict[str, float] = {}
 
     async def _review(self) -> None:
@@ -59,8 +61,9 @@ class CoordinatorVotes:
             *(broker.feature_values(MISSED_COORDINATOR) for broker in self._view.live_brokers())
         )
         if not (voted_against or any(map(self._clients.is_troubled, range(MAX_SHARDS)))):
-            return
+            return  # No broker has a vote, and this broker's calls are neither failing nor overdue.
         shards = await self._clients.store.describe()
+        # A running coordinator is listed as a candidate, or as unreachable if it was voted out.
         addresses = sorted({*shards.candidates, *shards.unreachable})
         answers = await asyncio.gather(
             *(self._answers(address, address in voted_against) for address in addresses)
@@ -68,16 +71,28 @@ class CoordinatorVotes:
         reached = {address for address, answer in zip(addresses, answers, strict=True) if answer}
         now_s = asyncio.get_running_loop().time()
         votes = {address: end_s for address, end_s in self._held_until_s.items() if end_s > now_s}
-        if reached and (silent := set(addresses) - reached):
-            # A coordinator that has died is not listed after the probe's wait, and gets no vote.
+        silent = set(addresses) - reached
+        if reached and silent:
+            # A dead coordinator gets no vote. It has left the list during the probes, so the list
+            # is read again.
             shards = await self._clients.store.describe()
             silent &= {*shards.candidates, *shards.unreachable}
             votes |= dict.fromkeys(silent, now_s + _HOLD_S)
         owners = {shard.address for shard in shards.shards if shard.owner}
-        # A vote ends early if its coordinator answers and owns a shard, or if no coordinator that
-        # answers would otherwise be left without a vote.
-        for address in reached if reached <= votes.keys() else reached & owners:
+        # The votes against shard owners that answer end early. If all coordinators that answer have
+        # a vote, those votes all end, so that this broker is left with a coordinator to use.
+        has_voted_against_all_reached = reached <= votes.keys()
+        cleared = reached if has_voted_against_all_reached else reached & owners
+        for address in cleared:
             votes.pop(address, None)
+        self._set_votes(votes, reached)
+
+    def _set_votes(self, votes: dict[str, float], reached: set[str]) -> None:
+        """Replaces this broker's votes, and tells operators and the cluster of the change.
+
+        `reached` has the coordinators that have just answered. Operators do not see those as lost,
+        even while a vote against them lasts.
+        """
         for address in votes:
             self._peers.lost((self, address), "coordinator", address, "no answer")
         for address in reached | (self._held_until_s.keys() - votes.keys()):

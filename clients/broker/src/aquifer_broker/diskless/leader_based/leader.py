@@ -83,8 +83,10 @@ class CommitHandler:
         self._results = results
         self._tasks = tasks
         self._downloads = downloads
+        # The coordinates and leader epoch of each commit without a result. A resend is ignored.
         self._in_progress: set[tuple[Coordinates, int]] = set()
         self._unknown = UnknownProducers()
+        # For each partition whose log a commit waits for, an event that is set once it exists.
         self._new_logs: WeakValueDictionary[TopicIdPartition, asyncio.Event] = WeakValueDictionary()
         partitions.on_role_changed(self._on_role_changed)
 
@@ -124,7 +126,8 @@ class CommitHandler:
         """
         replication, waiting_tasks = PendingCommits(_REPLICATION_TIMEOUT_S), []
         produced_bytes: Counter[str] = Counter()
-        # A follower's fetch completes a commit, but the result belongs to the commit's trace.
+        # The callback for a replicated batch runs inside a follower's fetch. `in_trace` runs it in
+        # the current context instead, so that the result belongs to the commit's trace.
         in_trace: Callable[..., None] = copy_context().run
         for commit, coordinates in commits:
             reply = partial(self._reply, sender, coordinates, commit.leader_epoch)
@@ -138,7 +141,7 @@ class CommitHandler:
                 logger.exception("commit_append_failed", partition=commit.partition)
                 self._in_progress.discard((coordinates, commit.leader_epoch))
                 continue
-            if appended is None:
+            if appended is None:  # The append would have to wait.
                 waiting_tasks.append(
                     self._tasks.start(self._serve_alone(sender, commit, coordinates))
                 )
@@ -146,7 +149,10 @@ class CommitHandler:
             partition, info = appended
             if not info.duplicate:
                 produced_bytes[partition.topic_id_partition.topic] += coordinates.size_bytes
-                self._downloads.expect_soon(*coordinates[:3])
+                # This broker will tier the batch, so it prefetches the batch from its WAL file.
+                file, position, size_bytes, _ = coordinates
+                self._downloads.expect_soon(file, position, size_bytes)
+            # Even with acks=1, the reply waits for replication while this broker withdraws.
             if commit.options.acks_all or not partition.acknowledge_early(info.last_offset):
                 on_outcome = partial(in_trace, _replicated, reply, info)
                 replication.add(partition, info.last_offset, commit.leader_epoch, on_outcome)
@@ -182,16 +188,17 @@ class CommitHandler:
         # topic's configuration yet.
         if isinstance(partition, ErrorCode) or not partition.log.config.copied_to_remote:
             raise NotLeaderError(f"this broker does not lead the partition in epoch {epoch}")
-        # The WAL floor is the newest WAL epoch whose files can no longer be committed. The view that
-        # made this broker the leader has the floor of that moment or a later one (wal.md, W2).
+        # The log refuses batches from WAL files at or below its floor, since those files may be
+        # deleted. The view's floor is at least as high as when this broker became the leader, so
+        # the log also refuses what an earlier leader would have (rule W2 of docs/internals/wal.md).
         partition.log.diskless.raise_floor(self._view.wal_floor)
         if (info := partition.log.diskless.find(coordinates)) is not None:
             return partition, info
         _check_history(partition, commit)
-        is_ready = _is_ready(partition, commit)
-        if not may_wait and (not is_ready or _append_may_wait(partition, commit)):
+        awaits_earlier_batch = not _is_ready(partition, commit)
+        if not may_wait and (awaits_earlier_batch or _append_may_wait(partition, commit)):
             return None
-        if not is_ready:
+        if awaits_earlier_batch:
             await self._await_predecessor(partition, commit, coordinates)
         return partition, await self._append(partition, commit)
 
@@ -221,9 +228,8 @@ class CommitHandler:
     ) -> None:
         """Waits for the producer's earlier batch, which may be travelling through another broker.
 
-        If that batch is still missing after `_GAP_WAIT_S`, the append may go ahead only if the
-        commit names no predecessor, and either the log knows the producer (so the append checks its
-        sequence) or this is an unknown producer's oldest outstanding batch.
+        It returns if the append may go ahead, which in some cases it may even though the earlier
+        batch is still missing after `_GAP_WAIT_S`.
 
         Raises:
             UnavailableError: The append must not go ahead.
@@ -234,13 +240,15 @@ class CommitHandler:
         if _is_ready(partition, commit):
             return
         is_known = partition.log.diskless.knows_producer(commit.placeholder.producer_id)
-        if commit.predecessor is not None or not (
-            is_known
-            or self._unknown.is_oldest(
-                partition.topic_id_partition, commit.placeholder, coordinates
-            )
-        ):
-            raise UnavailableError("an earlier batch of this producer was not committed; retry")
+        if commit.predecessor is None:  # The uploader knows of no earlier batch.
+            if is_known:
+                return  # The append itself checks the producer's sequence.
+            # The producer's state may have expired. It may then continue at any sequence, but only
+            # with the oldest of its outstanding batches.
+            tip = partition.topic_id_partition
+            if self._unknown.is_oldest(tip, commit.placeholder, coordinates):
+                return
+        raise UnavailableError("an earlier batch of this producer was not committed; retry")
 
 
 def _is_ready(partition: Replica, commit: CommitRequest) -> bool:
@@ -273,9 +281,12 @@ def _check_history(partition: Replica, commit: CommitRequest) -> None:
         return
     local_start = log.diskless.history_start
     epoch_before_start = log.leader_epochs.epoch_for_offset(local_start - 1)
-    if local_start > 0 and (
+    # The batch cannot have been appended before the epoch of its first attempt. So it is not below
+    # the local start if all records there are known to be from earlier epochs.
+    may_be_below_start = (
         epoch_before_start is None or epoch_before_start >= commit.first_leader_epoch
-    ):
+    )
+    if local_start > 0 and may_be_below_start:
         raise DeadlineExceededError("the leader changed; the batch may or may not be in the log")
 
 

@@ -22,14 +22,18 @@ def has_unrecorded_deletion(log: Log) -> bool:
 def has_passed_barrier(partition: Replica) -> bool:
     """Whether no replica that can be elected holds a placeholder that this leader lacks.
 
-    The whole ISR must have fetched in this leader's epoch. That is not enough if the whole ISR
-    crashes, because the longest log then wins the election, even one from outside the ISR. So one
-    of these must hold too: there was no earlier leader, a record was committed in this epoch (no
-    older log can win against it), or every follower has fetched without diverging.
+    Until then, a later leader might need a WAL file that this leader's report leaves out.
+
+    The whole ISR must have fetched in this leader's epoch (`is_epoch_established`). That is not
+    enough if the whole ISR crashes, because the longest log then wins the election, even one from
+    outside the ISR. So one of three further conditions must hold.
     """
     return partition.is_epoch_established and (
+        # There was no earlier leader.
         partition.leader_epoch == 0
+        # A record was committed in this epoch, so no log of an older epoch can win.
         or partition.log.high_watermark > partition.epoch_start_offset
+        # Every follower, also outside the ISR, has fetched without diverging.
         or all(follower.log_end_offset >= 0 for follower in partition.followers.values())
     )
 

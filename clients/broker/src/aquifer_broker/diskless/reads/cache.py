@@ -75,6 +75,7 @@ class WalCache:
     def __init__(self, directory: Path, capacity_bytes: int) -> None:
         self.directory = directory
         self.size_bytes = 0
+        # The configured size on disk, and the part of it that the free space allows at present.
         self._capacity_bytes = self._limit_bytes = capacity_bytes
         # Each file's extents are sorted by start. No extent lies within another, so their ends are
         # in order too.
@@ -83,9 +84,9 @@ class WalCache:
         self._memory_bytes = 0
         self._spills: deque[_Spill] = deque()
         self._spilled_extents = 0
-        self._unchecked_bytes = 0
-        self._is_failing = False
-        self._serials = itertools.count()
+        self._unchecked_bytes = 0  # Appended to the logs since the free space was last measured.
+        self._is_failing = False  # The last write to disk failed, and that has been logged.
+        self._serials = itertools.count()  # Numbers the spills' file names.
 
     @property
     def has_room(self) -> bool:
@@ -100,8 +101,11 @@ class WalCache:
         added = _Extent(file, start, start + len(data), memoryview(data))
         extents = self._extents.setdefault(file, [])
         replace_from = replace_to = bisect_left(extents, start, key=_START)
+        # An extent that starts earlier contains the new one if it ends no earlier.
         while replace_from and extents[replace_from - 1].end >= added.end:
             replace_from -= 1
+        # Of the other extents, one that ends no later lies within the new one, and a longer one
+        # with the same start contains it.
         while replace_to < len(extents) and (
             extents[replace_to].end <= added.end or extents[replace_to].start == start
         ):
@@ -168,15 +172,16 @@ class WalCache:
 
         Files from epochs after `floor` stay in memory, since their batches can still be committed.
 
-        It also closes all spills' descriptors, so that a spill which was deleted from outside the
-        broker frees its space.
+        It also closes the file descriptors of all spills. If someone has deleted a spill's file, an
+        open descriptor would keep its disk space in use.
         """
         for spill in tuple(self._spills):
             if spill.newest_epoch < oldest_epoch:
                 self._evict(spill)
             spill.file.close()
         while self._in_memory and self._in_memory[0].file.epoch < min(oldest_epoch, floor + 1):
-            self._forget(self._pop_oldest()[0])
+            extent, _ = self._pop_oldest()
+            self._forget(extent)
 
     def move_to(self, directory: Path) -> None:
         """Deletes all spills, and writes later ones to `directory`."""
@@ -189,6 +194,7 @@ class WalCache:
             return None
         extent = extents[0]
         if len(extents) > 1:
+            # The last extent that starts at or before `position`, or else the first extent.
             extent = extents[bisect_right(extents, position, 1, key=_START) - 1]
         return extent if extent.start <= position <= extent.end - size_bytes else None
 
@@ -205,23 +211,28 @@ class WalCache:
         It frees 1/64 of the memory limit more than is needed, so that several extents share a
         write. The newest extent is never dropped, because its readers still need it.
         """
-        self.give_way()
+        self.give_way()  # Updates `_limit_bytes` from the disk's free space.
         max_spill_bytes = min(_MAX_FILE_BYTES, self._limit_bytes // _MIN_FILES)
-        while self._memory_bytes > _MEMORY_BYTES - _MEMORY_BYTES // 64:
-            taken = [self._pop_oldest()]
-            size_bytes = len(taken[0][1])
-            while self._in_memory and size_bytes < min(max_spill_bytes, _MEMORY_BYTES // 64):
-                taken.append(self._pop_oldest())
-                size_bytes += len(taken[-1][1])
+        step_bytes = _MEMORY_BYTES // 64
+        while self._memory_bytes > _MEMORY_BYTES - step_bytes:
+            # Take the extents for one write, and at least one.
+            extent, data = self._pop_oldest()
+            taken, size_bytes = [(extent, data)], len(data)
+            while self._in_memory and size_bytes < min(max_spill_bytes, step_bytes):
+                extent, data = self._pop_oldest()
+                taken.append((extent, data))
+                size_bytes += len(data)
             if self._try_spill(taken, size_bytes, max_spill_bytes):
                 continue
+            # The disk cannot take the extents, so they are dropped. If memory is empty, the newest
+            # extent is among them, and is put back first.
             if not self._in_memory:
                 newest, data = taken.pop()
                 self._in_memory.append(newest)
                 self._memory_bytes += len(data) + _EXTENT_OVERHEAD_BYTES
             for extent, _ in taken:
                 self._forget(extent)
-            if len(self._in_memory) == 1:
+            if len(self._in_memory) == 1:  # Only the newest extent is left.
                 return
 
     def _try_spill(
@@ -277,11 +288,13 @@ class WalCache:
             disk = os.statvfs(self.directory.parent)
         except OSError:
             return 0
-        # A file system without a fixed number of inodes reports none.
+        # `f_files` and `f_favail` are the total and free inodes. A file system without a fixed
+        # number of inodes reports a total of 0.
         if disk.f_files and disk.f_favail < min(_MIN_FREE_INODES, disk.f_files // 4):
             return 0
         reserve_bytes = min(_MAX_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 4)
-        return max(0, disk.f_bavail * disk.f_frsize + self.size_bytes - reserve_bytes) // 2
+        free_without_cache_bytes = disk.f_bavail * disk.f_frsize + self.size_bytes
+        return max(0, free_without_cache_bytes - reserve_bytes) // 2
 
     def _shrink_to(self, size_bytes: int) -> None:
         """Evicts the oldest spills until the disk use and the number of extents are within limits."""

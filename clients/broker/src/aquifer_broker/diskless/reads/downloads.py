@@ -78,8 +78,9 @@ class WalDownloads:
         self._store = store
         self._cache = cache
         self._tasks = tasks
-        self._latest: dict[WalFileId, Download] = {}
-        self._failures: dict[Coordinates, Failure] = {}
+        self._latest: dict[WalFileId, Download] = {}  # Each file's newest unfinished download.
+        self._failures: dict[Coordinates, Failure] = {}  # Each is kept for `RETRY_S`.
+        # For each file, the byte range that spans its expected batches.
         self._expected: dict[WalFileId, _Range] = {}
         self._to_prefetch: dict[WalFileId, None] = {}
         self._slots = asyncio.Semaphore(_MAX_READS)
@@ -161,7 +162,8 @@ class WalDownloads:
         try:
             if previous is not None:
                 await asyncio.wait([previous])
-            download.has_begun, results = True, download.results
+            download.has_begun = True
+            results = download.results
             for coordinates in results:
                 results[coordinates] = await self._cache.load(coordinates) if previous else None
             missing = sorted(
@@ -170,8 +172,9 @@ class WalDownloads:
                 if not _is_batch(data, coordinates)
             )
             download_range = partial(self._download_range, file, download)
+            reads = self._plan_reads(file, missing)
             await asyncio.gather(
-                *(download_range(*group) for group in self._plan_reads(file, missing))
+                *(download_range(byte_range, batches) for byte_range, batches in reads)
             )
         finally:
             if self._latest.get(file) is download:
@@ -185,6 +188,7 @@ class WalDownloads:
         `wanted` must be sorted by position. The file's expected range is added unless it is cached
         or mostly holds unneeded bytes. Ranges within `_MAX_GAP_BYTES` of each other are merged.
         """
+        # Each part is a start position, an end position, and the wanted batches between them.
         parts = [(batch.position, batch.position + batch.size_bytes, [batch]) for batch in wanted]
         if (expected := self._expected.pop(file, None)) is not None:
             size_bytes = expected.end - expected.start
@@ -194,6 +198,7 @@ class WalDownloads:
                 parts.sort()
         groups: list[tuple[range, list[Coordinates]]] = []
         for start, end, batches in parts:
+            # A part that starts near the end of the last group's range joins that group.
             if groups and start <= groups[-1][0].stop + _MAX_GAP_BYTES:
                 last_range, last_batches = groups[-1]
                 last_batches += batches
@@ -217,14 +222,12 @@ class WalDownloads:
             ]
             _verify(file, byte_range, data, zip(found, wanted, strict=True))
         except (AquiferError, TimeoutError) as error:
-            if (
-                isinstance(error, CorruptDataError)
-                and wanted
-                and wanted[0].size_bytes < len(byte_range)
-            ):
+            has_several_batches = wanted and wanted[0].size_bytes < len(byte_range)
+            if isinstance(error, CorruptDataError) and has_several_batches:
                 # Damage to one partition's range must not fail its neighbours.
                 single_batches = [
-                    (range(e.position, e.position + e.size_bytes), [e]) for e in wanted
+                    (range(batch.position, batch.position + batch.size_bytes), [batch])
+                    for batch in wanted
                 ]
                 await asyncio.gather(
                     *(self._download_range(file, download, *group) for group in single_batches)
@@ -233,7 +236,8 @@ class WalDownloads:
                 self._fail(download, wanted, error)
             return
         self._cache.put(file, byte_range.start, data)
-        # A view of a few bytes would keep the rest in memory after the cache has let go of it.
+        # `found` holds views of `data`, which keep all of it in memory even after the cache has
+        # evicted it. So the batches are copied if they are less than half of the range.
         is_sparse = len(byte_range) > 2 * sum(map(len, found))
         download.results.update(zip(wanted, map(bytes, found) if is_sparse else found, strict=True))
 

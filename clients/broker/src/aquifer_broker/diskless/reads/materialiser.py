@@ -44,8 +44,9 @@ _DOWNLOAD_BATCHES: Final = 256
 class Materialiser:
     """Implements `RecordSource` for one partition, from the WAL cache and from downloads.
 
-    The only tasks that it starts itself diagnose failed downloads. `_reports` holds such a task
-    for a batch, and then for a short time the error that the task found.
+    After a batch's download has failed, a *diagnosis* task works out the error for its readers.
+    `_reports` holds that task while it runs, and then the error for a short time. `_has_loss` is
+    set while the log has a batch that is noted as unreadable.
     """
 
     __slots__ = ("_cache", "_downloads", "_has_loss", "_log", "_metadata", "_reports", "_tasks")
@@ -78,37 +79,40 @@ class Materialiser:
         recent error that the read will raise.
         """
         has, downloads = self._cache.has, self._downloads
-        missing = next((entry for entry in segment.stored(batches) if not has(*entry[1][:3])), None)
-        if missing is None:
-            return None
-        index, coordinates = missing
+        for index, coordinates in segment.stored(batches):  # noqa: B007
+            if not has(coordinates.file, coordinates.position, coordinates.size_bytes):
+                break
+        else:
+            return None  # Every batch is cached.
         task_or_error = self._reports.get(coordinates)
         if task_or_error is None and (failure := downloads.failure_of(coordinates)) is not None:
+            # The batch's download has just failed, so the read waits for a diagnosis instead.
             work = self._cache_diagnosis(segment, index, coordinates, failure)
             task_or_error = self._reports[coordinates] = self._tasks.start(work)
         if isinstance(task_or_error, AquiferError):
             return None
         if task_or_error is None:
             download = downloads.pending(coordinates)
-            task_or_error = (
-                download or self._request(segment, range(index, batches.stop))[coordinates]
-            ).task
+            if download is None:
+                download = self._request(segment, range(index, batches.stop))[coordinates]
+            task_or_error = download.task
         return Missing(task_or_error, segment.size_of(range(batches.start, index)))
 
     async def read(self, segment: WalBatches, batches: range) -> bytes:
         """Returns the records of the range's leading cached batches; downloads if there are none.
 
-        A successful read also clears any record of these offsets as unreadable.
+        If the offsets that were read had been noted as unreadable, that note is cleared.
         """
         cached: dict[tuple[WalFileId, int], Buffer] = {}
         for _, coordinates in segment.stored(batches):
             if (data := await self._cache.load(coordinates)) is None:
                 break
-            cached[coordinates[:2]] = data
+            cached[coordinates.file, coordinates.position] = data
         records = segment.materialise(batches, partial(_find, cached))
         records = records or await self._download(segment, batches)
-        losses, stop = self._log.losses, segment.limited(batches, len(records)).stop
-        losses.note_read(range(segment.offsets[batches.start], segment.offsets[stop]))
+        losses = self._log.losses
+        batches_read = segment.limited(batches, len(records))
+        losses.note_read(range(segment.offsets[batches.start], segment.offsets[batches_read.stop]))
         self._has_loss = self._has_loss and losses.unreadable(0) is not None
         return records
 
@@ -125,7 +129,8 @@ class Materialiser:
         return {
             coordinates: request(coordinates, cause)
             for index, coordinates in segment.stored(batches)
-            if index == batches.start or not has(*coordinates[:3])
+            if index == batches.start
+            or not has(coordinates.file, coordinates.position, coordinates.size_bytes)
         }
 
     async def _download(self, segment: WalBatches, batches: range) -> bytes:
@@ -137,10 +142,10 @@ class Materialiser:
         self._check_still_local(segment, batches.start)
         _, first = next(segment.stored(batches))
         if isinstance(recent_error := self._reports.get(first), AquiferError):
-            has_left_broker = isinstance(recent_error, NotLeaderError)
-            raise (NotLeaderError if has_left_broker else RemoteStorageUnavailableError)(
-                str(recent_error)
-            )
+            # A diagnosis has just found an error for this batch, so the store is not asked again.
+            if isinstance(recent_error, NotLeaderError):
+                raise NotLeaderError(str(recent_error))
+            raise RemoteStorageUnavailableError(str(recent_error))
         requested = self._request(segment, batches)
         await asyncio.wait({download.task for download in requested.values()})
         results = {
@@ -148,11 +153,12 @@ class Materialiser:
             for coordinates, download in requested.items()
         }
         if not isinstance(result := results[first], Buffer):
+            # `_report` always raises. The result is None if the download was cancelled.
             await self._report(
                 segment, batches.start, result or UnavailableError("the broker is stopping")
             )
         found = {
-            coordinates[:2]: data
+            (coordinates.file, coordinates.position): data
             for coordinates, data in results.items()
             if isinstance(data, Buffer)
         }
@@ -204,16 +210,18 @@ class Materialiser:
         raise RemoteStorageUnavailableError(message) from error
 
     def _note_loss(self, segment: WalBatches, index: int, cause: str) -> None:
-        """Records that the batch at `index` is unreadable, or replaces it with an empty filler.
+        """Records that the batch at `index` is unreadable, or gives the batch up.
 
-        It is replaced if its records are already deleted, or if an operator has accepted their
-        loss. An accepted loss takes effect only here, after a failed read, so that a file that was
-        put back is still read.
+        A batch that is given up is replaced by a filler with the same offsets and no records. That
+        is done if its records are already deleted, or if an operator has accepted their loss. An
+        accepted loss takes effect only after a failed read, so a restored file is still read.
         """
         log, last_offset = self._log, segment.offsets[index + 1] - 1
+        # The offset ranges that may be given up.
         dispensable = [gap.offsets for gap in log.losses.gaps() if gap.accepted]
         if last_offset < log.log_start_offset:
-            # Deleted records must not hold up the tiering of those that follow.
+            # Deleted records must not hold up the tiering of later ones. So all of the segment's
+            # deleted batches in the unreadable file are given up together.
             deleted = range(segment.number_of(log.log_start_offset))
             in_same_file = (n for n in deleted if segment.files[n] == segment.files[index])
             dispensable = [range(segment.offsets[n], segment.offsets[n + 1]) for n in in_same_file]

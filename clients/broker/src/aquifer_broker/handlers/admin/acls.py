@@ -149,7 +149,9 @@ def _matching_each(
         by_principal.setdefault(acl.principal, []).append(acl)
 
     def candidates(acl_filter: DeleteAclsFilter) -> Sequence[access.Acl]:
+        """Returns the shortest list that is sure to contain all ACLs that the filter matches."""
         choices = [stored]
+        # With MATCH, a name also matches the ACLs of its prefixes and of the wildcard.
         if acl_filter.resource_name_filter is not None and acl_filter.pattern_type_filter != _MATCH:
             choices.append(by_name.get(acl_filter.resource_name_filter, ()))
         if acl_filter.principal_filter is not None:

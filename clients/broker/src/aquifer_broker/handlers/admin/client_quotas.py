@@ -104,10 +104,11 @@ def _filter(components: Sequence[ComponentData]) -> dict[str, str | None]:
             raise InvalidRequestError("each component needs an entity type of its own")
         if component.match_type not in (_EXACT, _DEFAULT, _ANY):
             raise InvalidRequestError(f"unknown match type {component.match_type}")
-        if (component.match is None) == (component.match_type == _EXACT):
+        has_name, needs_name = component.match is not None, component.match_type == _EXACT
+        if has_name != needs_name:
             raise InvalidRequestError("an exact match needs a name, and other matches take none")
-        # An exact match on the empty name must match nothing, but "" is `DEFAULT`. NUL stands in
-        # for it, since NUL matches nothing.
+        # An exact match on the empty name must find nothing, but "" would find the default entity.
+        # So the empty name is replaced by NUL, which no entity has.
         names = {_EXACT: component.match or "\0", _DEFAULT: DEFAULT, _ANY: None}
         wanted[component.entity_type] = names[component.match_type]
     if _IP in wanted and len(wanted) > 1:
@@ -125,11 +126,15 @@ def _matching(
     """
     entries: dict[tuple[str | None, str | None], DescribeClientQuotasEntryData] = {}
     for key, bytes_per_s in quotas.items():
-        names = _names(key)
-        if (not strict or len(names) == len(wanted)) and all(
+        names = _names(key)  # Entity type -> name.
+        if strict and len(names) != len(wanted):
+            continue
+        has_wanted_names = all(
             entity_type in names and name in (None, names[entity_type])
             for entity_type, name in wanted.items()
-        ):
+        )
+        if has_wanted_names:
+            # The default entity is stored with the name "", and is None in a response.
             entity = _entity_data(
                 {entity_type: name or None for entity_type, name in names.items()}
             )

@@ -63,6 +63,7 @@ class ConfigAlteration:
         after = self._configs_after(before, changes)
         timeout_s = self._services.config.request_timeout_ms / 1000
         if resource_type(resource) is ResourceType.TOPIC:
+            # The cluster adds configs of its own, such as those that a diskless topic implies.
             after = configs_to_store(after, before, {change.key for change in changes})
             self._check_topic(changes, before, after)
             kind = ConfigResource.TOPIC
@@ -87,7 +88,8 @@ class ConfigAlteration:
                 validate_only=validate_only,
             )
         if not validate_only:
-            # The change is stored, even if the topic is deleted meanwhile.
+            # Wait until the view shows the change, ignoring the configs that the cluster has added.
+            # If the topic is deleted during the wait, the request has still succeeded.
             with suppress(RemoteResourceNotFoundError):
                 await self._services.view.wait_until(
                     lambda: operator_configs(self.current(resource)) == operator_configs(after),
@@ -99,10 +101,12 @@ class ConfigAlteration:
     ) -> None:
         """Validates a topic's new configs, and raises if they are refused.
 
-        A request that looks like MirrorMaker 2's sync of configs has further checks, and its errors
-        say how to configure that tool.
+        MirrorMaker 2 copies all configs from a topic in another cluster. A request that looks like
+        such a *sync* must not change how the topic is stored, and its errors say how to configure
+        MirrorMaker 2.
         """
-        config, is_config_sync = self._services.config, is_sync(changes, before)
+        config = self._services.config
+        is_config_sync = is_sync(changes, before)
         check_not_internal(
             {
                 change.key: change.value
@@ -134,7 +138,7 @@ class ConfigAlteration:
                 f"broker {shortened(name)} does not exist; use a broker id, or an empty name for all brokers"
             )
         cluster_wide = view.dynamic_configs("") if name else {}
-        self._services.config.with_dynamic({**cluster_wide, **after})
+        self._services.config.with_dynamic({**cluster_wide, **after})  # Raises if it is invalid.
 
     def _configs_after(
         self, before: Mapping[str, str], changes: Sequence[ConfigChange]
@@ -151,14 +155,15 @@ class ConfigAlteration:
                 )
             elif change.operation is ConfigOperation.SET:
                 after[change.key] = change.value
-            else:
+            else:  # APPEND or SUBTRACT.
                 after[change.key] = _changed_list(self._list_defaults() | after, change)
         return after
 
     def _list_defaults(self) -> dict[str, str]:
         """Returns the cluster's defaults from which APPEND and SUBTRACT start for an unset list.
 
-        Starting from the built-in `delete` would apply retention to a topic compacted by default.
+        For example, a cluster's default cleanup policy may be `compact`. If APPEND started from the
+        built-in default `delete` instead, it would switch on retention for a compacted topic.
         """
         policy = config_text(self._services.config.log_defaults.cleanup_policy) or ""
         return {"cleanup.policy": policy, "log.cleanup.policy": policy}
@@ -167,8 +172,8 @@ class ConfigAlteration:
 def _check_input(changes: Sequence[ConfigChange], before: Mapping[str, str]) -> None:
     """Checks the number of changes, and the sizes of keys and values, against their limits.
 
-    That bounds what is parsed and quoted later. A key that is already stored, and a value no longer
-    than the stored one, may exceed the limits.
+    The limits bound the text that is later parsed, or quoted in error messages. A key that is
+    already stored may exceed its limit. So may a value that is no longer than the stored value.
     """
     CONFIG_CHANGES.check(len(changes))
     for change in changes:
@@ -183,7 +188,8 @@ def _with_list_resolved(
 ) -> ConfigChange:
     """Turns an APPEND or SUBTRACT on an unset list into a SET; returns other changes as they are.
 
-    Such a change starts from the list's default, which only brokers know.
+    A change to an unset list starts from the list's default. The metadata service does not know
+    that default, so it is sent the resulting value from `after`.
     """
     is_list_change = change.operation in (ConfigOperation.APPEND, ConfigOperation.SUBTRACT)
     if not is_list_change or change.key in before:
@@ -213,6 +219,7 @@ def _check_dynamic(changes: Sequence[ConfigChange]) -> None:
     """Raises unless each change sets a valid value of a config that running brokers can change."""
     for change in changes:
         definition = definition_of(change.key)
+        # `counts_elsewhere` names what to set instead, if brokers ignore this config.
         if definition is not None and definition.counts_elsewhere is not None:
             raise InvalidConfigurationError(
                 f"{change.key} has no effect in a broker: set {definition.counts_elsewhere}",

@@ -80,25 +80,28 @@ def topic_entries(
     """Returns the entries of a topic whose stored configs are `configs`.
 
     `wanted` names the configs to include; None means all. Only what a user has set is reported as
-    the topic's own. A value that the cluster has added, or that the kind of topic dictates, is
-    reported as the default. With `as_given`, values keep their spelling, as in Kafka's CreateTopics
+    the topic's own. With `as_given`, values keep their spelling, as in Kafka's CreateTopics
     response.
     """
     names = set(wanted) if wanted is not None else None
-    set_by_user, kind_defaults = declared_configs(configs), kind_of(configs).shown_defaults()
+    set_by_user = declared_configs(configs)
+    kind_defaults = kind_of(configs).shown_defaults()
     in_force = described_configs(configs)
     entries = []
     for name, definition in TOPIC_DEFINITIONS.items():
         if names is None or name in names:
             layers = _topic_layers(config, dynamic, set_by_user, definition)
             if name in in_force and name not in set_by_user:
+                # The cluster has added this value to the topic, so it is shown as the default.
                 layers = [(_Source.DEFAULT, name, in_force[name])]
             if name in kind_defaults:
+                # This kind of topic has a default of its own, which replaces the brokers' layers.
                 topic_layers = [layer for layer in layers if layer[0] is _Source.TOPIC]
                 layers = [*topic_layers, (_Source.DEFAULT, name, kind_defaults[name])]
             entries.append(_entry(definition, layers, read_only=False, as_given=as_given))
+    # Configs without a definition are reported as free-form strings.
     for name in sorted(set_by_user.keys() - TOPIC_DEFINITIONS.keys() - {STATE_CONFIG}):
-        # Stored by 0.2.0: a name that is too long for a response.
+        # Stored by 0.2.0: a name may be too long for a response, and is then left out.
         if (names is None or name in names) and size_of(name) <= CONFIG_VALUE.most:
             definition = Definition(name, ConfigType.STRING, None, "A free-form config.")
             layers = [(_Source.TOPIC, name, set_by_user[name])]
@@ -124,14 +127,14 @@ def broker_entries(
     configured = {**config.properties, **dynamic.cluster_wide, **dynamic.own}
     automatic_defaults: dict[str, object] = {}
     if config.is_stateless:
+        # A stateless broker gets these values when it starts. They are shown as its defaults.
         automatic_defaults = {
             "node.id": config.node_id,
             "log.dirs": tuple(map(str, config.log_dirs)),
         }
-    for definition in (
-        *BROKER_DEFINITIONS,
-        *filter(None, map(listener_limit_definition, configured)),
-    ):
+    # A connection limit for a single listener has no fixed name, so it is listed only if it is set.
+    listener_definitions = filter(None, map(listener_limit_definition, configured))
+    for definition in (*BROKER_DEFINITIONS, *listener_definitions):
         name = definition.name
         if names is not None and name not in names:
             continue
@@ -179,8 +182,10 @@ def _topic_layers(
     for synonym in synonyms:
         if synonym in config.properties:
             text = config.properties[synonym]
-            # Synonyms in hours or minutes are reported in the topic config's unit.
-            value = getattr(parse_server_defaults({synonym: text}), name.replace(".", "_"), text)
+            # A synonym in hours or minutes is reported in the topic config's unit. Parsing converts
+            # it: `log.retention.hours` sets the attribute `retention_ms`, for example.
+            parsed = parse_server_defaults({synonym: text})
+            value = getattr(parsed, name.replace(".", "_"), text)
             layers.append((_Source.STATIC_BROKER, synonym, config_text(value)))
             break
     layers.append((_Source.DEFAULT, name, config_text(definition.default)))
@@ -191,8 +196,8 @@ def _canonical(definition: Definition, text: str) -> str | None:
     """Returns a value as Kafka spells it. An invalid stored value is returned as it is."""
     with suppress(InvalidConfigurationError):
         value = definition.parse(text)
-        # Java and Python write such small numbers differently, and users declare configs in both
-        # spellings, so the given one is kept.
+        # Java writes 0.0001 as 1.0E-4, and Python does not. Users declare configs in both
+        # spellings, so a number below 0.001 keeps the spelling in which it was given.
         if isinstance(value, float) and 0 < value < _MIN_PLAIN_DOUBLE:
             return text.strip()
         return config_text(value)
@@ -210,6 +215,7 @@ def _entry(
     if value is not None and not as_given:
         value = _canonical(definition, value)
     if source in (_Source.TOPIC, _Source.GROUP):
+        # The synonym for a topic's or group's own value gets the same spelling as the entry.
         layers = [(source, name, value), *layers[1:]]
     return {
         "name": definition.name,

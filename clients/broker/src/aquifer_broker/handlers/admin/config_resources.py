@@ -32,7 +32,8 @@ class ListConfigResourcesHandler(ApiHandler):
         requested = (
             {_CLIENT_METRICS} if call.version == 0 else set(call.body.resource_types or names)
         )
-        if not requested <= names.keys():
+        has_unknown_type = not requested <= names.keys()
+        if has_unknown_type:
             return {"error_code": ErrorCode.unsupported_version, "config_resources": ()}
         return {
             "error_code": ErrorCode.none,

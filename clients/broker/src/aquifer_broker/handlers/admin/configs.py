@@ -143,7 +143,7 @@ class DescribeConfigsHandler(ApiHandler):
     def _entries(
         self, call: Call[DescribeConfigsRequest], resource: DescribeConfigsResource
     ) -> list[DescribeConfigsResourceResult]:
-        """Returns a resource's entries, without what the request did not ask for or cannot take."""
+        """Returns a resource's entries, with synonyms and documentation only if requested."""
         entries = self._all_entries(resource)
         for entry in entries:
             if not call.body.include_synonyms:
@@ -153,7 +153,8 @@ class DescribeConfigsHandler(ApiHandler):
             settings: list[DescribeConfigsResourceResult | DescribeConfigsSynonym]
             settings = [entry, *entry["synonyms"]]
             for setting in settings:
-                # Stored by 0.2.0: a value that is too long for a string of DescribeConfigs v0 to v3.
+                # Stored by 0.2.0: a value may be too long for the strings of DescribeConfigs v0 to
+                # v3. It is then sent as null.
                 if call.version < 4 and size_of(setting["value"] or "") > CONFIG_VALUE.most:
                     setting["value"] = None
         return entries
@@ -165,7 +166,7 @@ class DescribeConfigsHandler(ApiHandler):
 
         A broker resource with an empty name stands for the cluster-wide dynamic configs.
         """
-        wanted = frozenset(resource.configuration_keys or ()) or None
+        wanted = frozenset(resource.configuration_keys or ()) or None  # None means all configs.
         config = self._services.config
         if resource_type(resource) is ResourceType.GROUP:
             stored = self._services.groups.configs.stored(resource.resource_name)
@@ -181,7 +182,8 @@ class DescribeConfigsHandler(ApiHandler):
         view = self._services.view
         if resource.resource_name == "":
             cluster_wide = view.dynamic_configs("")
-            names = cluster_wide.keys() & (set(wanted) if wanted else cluster_wide.keys())
+            # Only the configs that are set cluster-wide are listed.
+            names = cluster_wide.keys() & wanted if wanted else set(cluster_wide)
             dynamic = Dynamic(own={}, cluster_wide=cluster_wide)
             return broker_entries(config, dynamic, names, as_given=True)
         _check_is_this_broker(self._services, resource.resource_name)

@@ -65,11 +65,7 @@ class ElectLeadersHandler(ApiHandler):
             return {"error_code": ErrorCode.invalid_request, "replica_election_results": ()}
         unclean = election_type == _UNCLEAN
         if call.body.topic_partitions is None:
-            keys = [
-                (topic.name, info.partition)
-                for topic, info in self._services.view.partitions()
-                if (info.leader == NO_LEADER if unclean else info.leader not in info.replicas[:1])
-            ]
+            keys = self._needing_election(unclean=unclean)
         else:
             keys = [
                 (topic.topic, number)
@@ -97,6 +93,21 @@ class ElectLeadersHandler(ApiHandler):
             ],
         }
 
+    def _needing_election(self, *, unclean: bool) -> list[_Key]:
+        """Returns the partitions that need an unclean election, or else a preferred one."""
+        partitions = self._services.view.partitions()
+        if unclean:
+            return [
+                (topic.name, info.partition)
+                for topic, info in partitions
+                if info.leader == NO_LEADER
+            ]
+        return [
+            (topic.name, info.partition)
+            for topic, info in partitions
+            if info.leader not in info.replicas[:1]  # The first replica is the preferred leader.
+        ]
+
 
 class AlterPartitionReassignmentsHandler(ApiHandler):
     """Serves AlterPartitionReassignments v0 and v1."""
@@ -111,6 +122,7 @@ class AlterPartitionReassignmentsHandler(ApiHandler):
             for topic in call.body.topics
             for partition in topic.partitions
         }
+        # This broker answers what it can, and sends the other partitions to the metadata service.
         entries = {}
         for key, target in targets.items():
             if entry := self._answer_here(call, key, target, may_resize):
@@ -156,11 +168,14 @@ class AlterPartitionReassignmentsHandler(ApiHandler):
         if not target:
             return _entry(ErrorCode.invalid_replica_assignment, "the list of replicas is empty")
         view = self._services.view
-        if (topic := view.topic(key[0])) is None or (info := topic.partition(key[1])) is None:
+        topic_name, partition = key
+        topic = view.topic(topic_name)
+        if topic is None or (info := topic.partition(partition)) is None:
             return None
-        if not (kind := kind_of(topic.configs)).is_replicated:
-            # Both answers count: Metadata considers the zones of the client's listener, and
-            # DescribeTopicPartitions does not.
+        kind = kind_of(topic.configs)
+        if not kind.is_replicated:
+            # The client may have seen either of two placements. Metadata uses the zones of the
+            # client's listener, and DescribeTopicPartitions uses no listener ("").
             placements = (
                 kind.placement(view, topic, listener, call.request.client_id)
                 for listener in (call.client.listener, "")
@@ -228,7 +243,9 @@ async def _execute(
     it returns, it waits briefly for this broker's view to show the changes.
     """
     # A batch repeats the topic's name for each partition, so a name that is too long is not sent.
-    results = {key: _NO_TOPIC for key in keys if len(key[0]) > _MAX_TOPIC_LENGTH}
+    results = {
+        (topic, number): _NO_TOPIC for topic, number in keys if len(topic) > _MAX_TOPIC_LENGTH
+    }
     to_send = [key for key in keys if key not in results]
     timeout_ms = millis(call.body.timeout)
     failure: AquiferError | None = None
@@ -244,6 +261,7 @@ async def _execute(
         failure = error
 
     def visible() -> bool:
+        """Whether the view has caught up with every result, for the partitions that it knows."""
         return all(
             seen.partition_epoch >= result.partition.partition_epoch
             for key, result in results.items()
@@ -251,7 +269,8 @@ async def _execute(
         )
 
     await services.view.wait_until(visible, _VIEW_WAIT_S)
-    return dict.fromkeys(keys, PartitionResult(partition=None, error=failure)) | results
+    failed = dict.fromkeys(keys, PartitionResult(partition=None, error=failure))
+    return failed | results  # Only the partitions without a result keep the failure.
 
 
 def _election_entry(result: PartitionResult, unclean: bool) -> ErrorFields:

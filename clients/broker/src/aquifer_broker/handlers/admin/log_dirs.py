@@ -91,11 +91,13 @@ class DescribeLogDirsHandler(ApiHandler):
             (log, log.log_dir, _replica(log, log.size_bytes)) for log in logs.logs()
         ]
         # A tail is in no log dir, but tools expect one, so it is listed in the first that is online.
-        for first_online_dir in [path for path, _, online in logs.log_dir_states() if online][:1]:
+        online_dirs = [path for path, _, online in logs.log_dir_states() if online]
+        if online_dirs:
             home_tails = filter(self._is_home, logs.tails())
             replicas += [
-                (log, first_online_dir, _replica(log, log.logical_bytes)) for log in home_tails
+                (log, online_dirs[0], _replica(log, log.logical_bytes)) for log in home_tails
             ]
+        # A log that is being moved to another directory is also listed there, as a future replica.
         replicas += [
             (move.log, move.log_dir, _future_replica(move.log, move.lag_bytes))
             for move in logs.future_logs()

@@ -84,15 +84,18 @@ class DeleteRecordsHandler(ApiHandler):
             (name, (index,)) for name, index in offsets if self._may_delete(name)
         )
         results: _Results = {}
+        # The deletions that pass the checks, by who keeps the log start: coordinator or leader.
         admitted: dict[Sequencer, dict[_Key, _Deletion[Any]]] = defaultdict(dict)
         new_starts = []
         for key, offset in offsets.items():
-            if isinstance(deletion := self._admit(key, offset, behind), ErrorCode):
+            deletion = self._admit(key, offset, behind)
+            if isinstance(deletion, ErrorCode):
                 results[key] = deletion
             else:
                 admitted[kind_of_log(deletion.partition.log).sequencer][key] = deletion
                 new_starts.append((deletion.partition.topic_id_partition, deletion.offset))
             await call.pace.pause()
+        # The audit is told first, so that it does not take the deleted records for lost.
         await self._services.logs.declare_starts(new_starts)
         results |= await self._delete_in_journal(admitted[Sequencer.BATCH_COORDINATOR])
         results |= await self._delete_at_leaders(admitted[Sequencer.LEADER], call, deadline_s)
@@ -102,10 +105,10 @@ class DeleteRecordsHandler(ApiHandler):
             for key, deletion in deletions.items()
             if not isinstance(results[key], ErrorCode) and deletion.partition.log.tiering_enabled
         }
-        if tiered_deletions and not await self._await_starts_in_bucket(
-            tiered_deletions.values(), deadline_s
-        ):
-            results |= dict.fromkeys(tiered_deletions, ErrorCode.request_timed_out)
+        if tiered_deletions:
+            is_in_bucket = await self._await_starts_in_bucket(tiered_deletions.values(), deadline_s)
+            if not is_in_bucket:
+                results |= dict.fromkeys(tiered_deletions, ErrorCode.request_timed_out)
 
         def answer(topic: DeleteRecordsTopic) -> DeleteRecordsTopicResult:
             indexes = (partition.partition_index for partition in topic.partitions)
@@ -124,14 +127,16 @@ class DeleteRecordsHandler(ApiHandler):
         self, key: _Key, offset: int, behind: Container[_Key]
     ) -> _Deletion[Partition] | ErrorCode:
         """Makes Kafka's checks on one partition's deletion, and returns the deletion or its error."""
-        if not self._may_delete(key[0]):
+        topic, _ = key
+        if not self._may_delete(topic):
             return ErrorCode.invalid_topic_exception
         if key in behind:
             return ErrorCode.not_leader_or_follower
         if isinstance(hosted := self._services.partitions.serving(*key), ErrorCode):
             return hosted
         log = hosted.log
-        if log.config.is_linked or (log.config.compact and not log.config.delete):
+        is_only_compacted = log.config.compact and not log.config.delete
+        if log.config.is_linked or is_only_compacted:  # A link's topic is read-only.
             return ErrorCode.policy_violation
         if offset == _TO_HIGH_WATERMARK:
             offset = log.high_watermark
@@ -144,13 +149,15 @@ class DeleteRecordsHandler(ApiHandler):
     ) -> bool:
         """Waits until the bucket records the new log starts; returns False on a timeout or failure.
 
-        Once it does, no rebuild of the database brings the records back. The deletions take effect
-        in any case, so disks can be freed while the store is down.
+        Once the bucket has the log starts, no rebuild of the database brings the records back. The
+        deletions stay in effect even if this fails, so disks can be freed while the store is down.
         """
         remote, writes = self._services.remote, asyncio.Semaphore(_CONCURRENT_WRITES)
 
         async def record(deletion: _Deletion[Partition]) -> None:
             log = deletion.partition.log
+            # A coordinated log's start reaches the bucket in the journal's mirror. A replica's
+            # start goes to the metadata service, and reaches the bucket in the cluster manifest.
             await log.await_mirror()
             if remote is not None and isinstance(deletion.partition, Replica):
                 async with writes:
@@ -177,6 +184,7 @@ class DeleteRecordsHandler(ApiHandler):
             except UnavailableError:
                 return ErrorCode.request_timed_out
             if hosted.is_leader and (remote := self._services.remote) is not None:
+                # The partition's home schedules the deletion of the remote segments.
                 remote.log_start_raised(hosted.log, hosted.leader_epoch)
             return hosted.log.log_start_offset
 
@@ -199,7 +207,8 @@ class DeleteRecordsHandler(ApiHandler):
             if error := await self._raise_start(deletion):
                 results[key] = error
             await call.pace.pause()
-        if not (raised := [key for key in deletions if key not in results]):
+        raised = [key for key in deletions if key not in results]
+        if not raised:
             return results
         try:
             await self._services.logs.write_checkpoints()
@@ -295,13 +304,14 @@ class OffsetForLeaderEpochHandler(ApiHandler):
             hosted = ErrorCode.not_leader_or_follower
         if isinstance(hosted, ErrorCode):
             return {"partition": requested.partition, "error_code": hosted}
-        if requested.leader_epoch == hosted.leader_epoch and hosted.writes_batches:
+        is_current_epoch = requested.leader_epoch == hosted.leader_epoch
+        # `writes_batches` is False in a read replica and for a linked topic, whose batches carry
+        # the leader epochs of the source cluster.
+        if is_current_epoch and hosted.writes_batches:
             epoch, end_offset = hosted.leader_epoch, hosted.log.log_end_offset
-        elif requested.leader_epoch != hosted.leader_epoch and isinstance(
-            hosted, ReadOnlyPartition
-        ):
-            # A read replica answers with its source cluster's epochs. If it does not know this one
-            # yet, the client must ask again.
+        elif not is_current_epoch and isinstance(hosted, ReadOnlyPartition):
+            # A read replica answers with its source cluster's epochs. If it does not know the
+            # requested epoch yet, the client must ask again.
             found = hosted.source.checked_epoch_end(positions, requested.leader_epoch)
             if found is None:
                 return {

@@ -63,9 +63,8 @@ class ScramCredentialHandlers:
             infos_by_user.setdefault(credential.name, []).append(
                 {"mechanism": _NUMBERS[credential.mechanism], "iterations": credential.iterations}
             )
-        times_requested = Counter(
-            [user.name for user in call.body.users or ()] or list(infos_by_user)
-        )
+        named_users = [user.name for user in call.body.users or ()]
+        times_requested = Counter(named_users or list(infos_by_user))
 
         def described(name: str) -> DescribeUserScramCredentialsResult:
             if times_requested[name] > 1:
@@ -114,8 +113,9 @@ class ScramCredentialHandlers:
             await self._cache.alter(
                 AccessChange(added_credentials=added, removed_credentials=sorted(removed & stored))
             )
-            # A client that retries a deletion takes "not found" for success. So that answer is given
-            # only after `alter`, when an earlier deletion is known to be in the bucket.
+            # A client that retries a deletion takes "not found" for success. But the first attempt
+            # may not have reached the bucket, from which a lost database is rebuilt. `alter` waits
+            # for the bucket, so "not found" is answered only after it has succeeded.
             failures |= {name: _NOT_FOUND for name, _ in removed - stored}
         except AquiferError as error:
             failures = dict.fromkeys(counts, failure_of(error)) | failures

@@ -105,8 +105,9 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
                 )
             if not validate_only:
                 for created in filter(None, (result.topic for result in creation_results)):
-                    warn_of_unused(created.configs, {})
+                    warn_of_unused(created.configs, {})  # Logs the configs that have no effect.
                 await self._await_view(creation_results, timeout_s)
+        # Each topic that was not refused takes the next result of the metadata service.
         results = iter(creation_results)
         return [refusal if refusal is not None else next(results) for refusal in refusals]
 
@@ -117,6 +118,7 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
         created or is still being created. It waits only briefly, because the connection's other
         requests queue behind this one; creation continues in the background.
         """
+        # `_automatic` maps each topic that is being created to the task that creates it.
         new = [name for name in dict.fromkeys(names) if name not in self._automatic]
         if new and len(self._automatic) + len(new) > _MAX_AUTOMATIC_TOPICS:
             return dict.fromkeys(names, ErrorCode.leader_not_available)
@@ -125,7 +127,7 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
             self._automatic.update(dict.fromkeys(new, task))
             task.add_done_callback(lambda _: [self._automatic.pop(name) for name in new])
         tasks = {name: self._automatic[name] for name in names}
-        # Do not wait again for a creation that is already in progress.
+        # If all creations were already in progress, an earlier request has waited for them.
         await asyncio.wait(set(tasks.values()), timeout=_AUTOMATIC_WAIT_S if new else 0)
         return {
             name: task.result()[name] if task.done() else ErrorCode.leader_not_available
@@ -141,7 +143,7 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
         timeout_s = self._services.config.request_timeout_ms / 1000
         try:
             topics = await self.with_defaults(topics, timeout_s)
-            with audited_by_caller():
+            with audited_by_caller():  # Keeps the metadata service from auditing the creation too.
                 results = await self.create(topics, validate_only=False, timeout_s=timeout_s)
         except Exception as error:
             if isinstance(error, UnavailableError | DeadlineExceededError | TimeoutError):
@@ -153,9 +155,11 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
     async def with_defaults(self, topics: Sequence[NewTopic], timeout_s: float) -> list[NewTopic]:
         """Returns the topics with each -1 replaced by a default partition count or replication factor.
 
-        The cluster's defaults come from the metadata service, and this broker's own fill the gaps.
-        A broker with disks takes the higher of the two. A default of one replica leaves the factor
-        at -1, so that a coordinated topic does not record it as the user's choice.
+        A stateless broker uses the defaults of the metadata service, and its own settings where the
+        service has none. A broker with disks uses the higher of the two values.
+
+        If the default is one replica, the replication factor stays -1. A coordinated topic would
+        otherwise record the 1 as the user's choice.
         """
         if not any(map(_needs_default, topics)):
             return list(topics)

@@ -88,10 +88,9 @@ class CreateTopicsHandler:
             failed = [_failed(topic.name, code, str(error)) for topic in accepted]
             return {"topics": [*failed, *refused.values()]}
         answers = []
+        lists_default_configs = len(new_topics) <= _TOPICS_WITH_DEFAULTS
         for new_topic, result in zip(new_topics, results, strict=True):
-            answers.append(
-                self._answer(new_topic, result, len(new_topics) <= _TOPICS_WITH_DEFAULTS)
-            )
+            answers.append(self._answer(new_topic, result, lists_default_configs))
             if len(answers) % _TOPICS_PER_TURN == 0:
                 await asyncio.sleep(0)
         return {"topics": [*answers, *refused.values()]}
@@ -106,13 +105,18 @@ class CreateTopicsHandler:
         if result.reason is not None:
             return _failed(topic.name, _creation_code(topic, result, adds=True), result.message)
         partitions = len(topic.assignments) or topic.num_partitions
-        # Without assignments, a factor that is still -1 stands for a default of one replica.
-        factor = next(map(len, topic.assignments.values()), max(1, topic.replication_factor))
+        if topic.assignments:
+            first_replicas = next(iter(topic.assignments.values()))
+            factor = len(first_replicas)
+        else:
+            # A factor that is still -1 stands for a default of one replica.
+            factor = max(1, topic.replication_factor)
         configs = configs_to_store(topic.configs)
-        # The metadata service may have chosen the diskless mode, so its configs are preferred. A
-        # large response of that service omits them.
+        # The metadata service may have made the topic coordinated, which only the configs that it
+        # stored show. It leaves `result.topic` out of a large response.
         stored = configs if result.topic is None else dict(result.topic.configs)
-        if not (kind := kind_of(stored)).is_replicated:
+        kind = kind_of(stored)
+        if not kind.is_replicated:
             configs = stored
         return {
             "name": topic.name,
@@ -144,14 +148,16 @@ class DeleteTopicsHandler(ApiHandler):
         """
         asked = _asked(call.body)
         counts = Counter(asked)
-        answers = {
-            name_and_id: _deletion_result(
-                *name_and_id, ErrorCode.invalid_request, "specify each topic once, by name or by id"
-            )
-            for name_and_id in asked
-            if counts[name_and_id] > 1 or (name_and_id[0] is None) == (name_and_id[1] is None)
-        }
-        if valid := [name_and_id for name_and_id in asked if name_and_id not in answers]:
+        answers: dict[_Named, DeletableTopicResult] = {}
+        for name, topic_id in asked:
+            has_both_or_neither = (name is None) == (topic_id is None)
+            if counts[name, topic_id] > 1 or has_both_or_neither:
+                message = "specify each topic once, by name or by id"
+                answers[name, topic_id] = _deletion_result(
+                    name, topic_id, ErrorCode.invalid_request, message
+                )
+        valid = [name_and_id for name_and_id in asked if name_and_id not in answers]
+        if valid:
             answers.update(zip(valid, await self._delete_topics(call.body, valid), strict=True))
         return {"responses": [answers[name_and_id] for name_and_id in counts]}
 
@@ -204,10 +210,7 @@ class CreatePartitionsHandler(ApiHandler):
     """Handles CreatePartitions v0 to v3."""
 
     async def __call__(self, call: Call[CreatePartitionsRequest]) -> CreatePartitionsResponse:
-        """Raises each topic's partition count, and returns a result for each topic.
-
-        A topic's assignments, if it has any, are for its new partitions, which are the last ones.
-        """
+        """Raises each topic's partition count, and returns a result for each topic."""
         body = call.body
         counts = Counter(topic.name for topic in body.topics)
         refused = {}
@@ -219,18 +222,7 @@ class CreatePartitionsHandler(ApiHandler):
             elif topic.assignments and (problem := self._assignment_problem(topic)):
                 code = ErrorCode.invalid_replica_assignment
                 refused[topic.name] = _partitions_result(topic.name, code, problem)
-        wanted = [
-            NewPartitions(
-                name=topic.name,
-                total_count=topic.count,
-                assignments={
-                    topic.count - len(topic.assignments or ()) + index: tuple(assignment.broker_ids)
-                    for index, assignment in enumerate(topic.assignments or ())
-                },
-            )
-            for topic in body.topics
-            if topic.name not in refused
-        ]
+        wanted = [_new_partitions(topic) for topic in body.topics if topic.name not in refused]
         try:
             TOPICS_PER_REQUEST.check(len(wanted))
             async with asyncio.timeout(_timeout_s(self._services, body)):
@@ -315,8 +307,9 @@ def _creation_code(
 ) -> ErrorCode:
     """Returns Kafka's error code for the result of creating a topic or partitions.
 
-    If the request has assignments, Kafka blames them for a wrong replication factor. It also blames
-    them for a wrong partition count, provided that the request really `adds` partitions.
+    If the request has assignments, Kafka reports a wrong replication factor as
+    INVALID_REPLICA_ASSIGNMENT. It does the same for a wrong partition count, but only if the
+    request `adds` partitions, which means that it asks for more than the topic has.
     """
     code = ErrorCode.none if result.reason is None else error_code_of_reason(result.reason)
     misnumbered = code is ErrorCode.invalid_partitions and adds
@@ -336,6 +329,20 @@ def _new_topic(requested: CreatableTopic) -> NewTopic:
         },
         configs={
             config.name: config.value for config in requested.configs if config.value is not None
+        },
+    )
+
+
+def _new_partitions(requested: CreatePartitionsTopic) -> NewPartitions:
+    """Converts a topic of CreatePartitions. Its assignments are for the topic's last partitions."""
+    assignments = requested.assignments or ()
+    first_new_partition = requested.count - len(assignments)
+    return NewPartitions(
+        name=requested.name,
+        total_count=requested.count,
+        assignments={
+            partition: tuple(assignment.broker_ids)
+            for partition, assignment in enumerate(assignments, first_new_partition)
         },
     )
 

@@ -68,10 +68,10 @@ async def audit_outcome(call: Call, granted: Sequence[Action], response: object)
         distinct[start : start + _GRANTS_PER_EVENT]
         for start in range(0, len(distinct), _GRANTS_PER_EVENT)
     )
+    change_chunks = per_event(_changes(call, response))
+    # For some APIs, each confirmed change is also written as text, in the field `changed`.
     text_of = _TEXTS.get(call.request.api_key)
-    for event_index, (actions, changes) in enumerate(
-        zip_longest(grant_chunks, per_event(_changes(call, response)))
-    ):
+    for event_index, (actions, changes) in enumerate(zip_longest(grant_chunks, change_chunks)):
         if event_index:
             await asyncio.sleep(0)
         fields: dict[str, object] = {"resources": _describe(actions)} if actions else {}
@@ -85,9 +85,10 @@ async def audit_outcome(call: Call, granted: Sequence[Action], response: object)
 
 
 def _changes(call: Call, response: object) -> Iterator[Change]:
-    """Yields the changes that a request has made, or may have made, which are marked unconfirmed.
+    """Yields the changes that a request has made or may have made.
 
-    Without a `response` nothing is known, so it yields just that mark.
+    A change that timed out or got an unknown error is marked as unconfirmed. Without a `response`
+    nothing is known, so the only item is the unconfirmed mark itself.
     """
     describe = CHANGES.get(call.request.api_key)
     if describe is None or (isinstance(call.body, _CanValidate) and call.body.validate_only):

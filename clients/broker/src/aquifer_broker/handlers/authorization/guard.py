@@ -28,7 +28,8 @@ def authorized(services: BrokerServices, api_key: ApiKey, handler: AnyHandler) -
         KeyError: The API has no rule.
     """
     security, rule = services.security, RULES[api_key]
-    # The rule for transaction markers applies even without an authorizer.
+    # An audited API has its rule run even without an authorizer, and its granted actions logged.
+    # That is always so for transaction markers, and for administrative APIs if security is enabled.
     is_audited = api_key is ApiKey.WRITE_TXN_MARKERS or (
         security.config.enabled and api_key in ADMINISTRATIVE_RULES
     )
@@ -38,16 +39,17 @@ def authorized(services: BrokerServices, api_key: ApiKey, handler: AnyHandler) -
         return handler
 
     async def serve(call: Call) -> object:
-        if services.sender_of(call) is not None:
+        if services.sender_of(call) is not None:  # The request is from another broker.
             return await handler(call)
+        # The index has the ACLs. Without one, everything is allowed.
         index = None if security.is_unrestricted(call.client) else security.cache.index
         access = Access(services, call.client, index)
         response = None
         try:
-            # Without an ACL index everything is allowed, but the rule still records what to audit.
+            # Without an index the rule denies nothing, so it runs only to record what to audit.
             handling = rule(call, access, handler) if index or is_audited else handler(call)
             if makes_changes:
-                with audited_by_caller():
+                with audited_by_caller():  # Keeps the services from auditing the changes again.
                     response = await handling
             else:
                 response = await handling
@@ -62,5 +64,6 @@ def authorized(services: BrokerServices, api_key: ApiKey, handler: AnyHandler) -
 
     guarded: AnyHandler = serve
     if api_key is ApiKey.PRODUCE:
+        # Produce is the most frequent request, so allowed writes are cached and skip the rule.
         return ProduceGrants(services, handler=handler, with_rule=guarded).serve
     return guarded

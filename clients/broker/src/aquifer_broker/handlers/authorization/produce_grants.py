@@ -46,7 +46,7 @@ class ProduceGrants:
             self._grants.clear()
         body, client = call.body, call.client
         if body.transactional_id is None and has_transactional_batch(body):
-            return self._with_rule(call)
+            return self._with_rule(call)  # The rule denies this, whatever the topics' grants.
         for topic in body.topic_data:
             key = topic.topic_key
             grant = client.principal, client.host, body.transactional_id, key
@@ -59,10 +59,10 @@ class ProduceGrants:
         return self._handler(call)
 
     def _is_allowed(self, call: Call[ProduceRequest], key: TopicKey) -> bool:
-        """Returns whether a write to a topic may be cached as a grant.
+        """Returns whether the ACLs allow a write to a topic, so that it may be cached as a grant.
 
-        It is False for an unknown topic and for a very long transactional id, whatever the ACLs
-        say.
+        The result is also False for an unknown topic and for a very long transactional id. Such a
+        request is not cached, and is left to the full check.
         """
         services, transactional_id = self._services, call.body.transactional_id
         index = None if services.security.is_unrestricted(call.client) else self._index

@@ -31,9 +31,10 @@ def protecting[Body, Response](
 ) -> Handler[Body, Response]:
     """Wraps a handler that returns records, so that it withholds protected topics.
 
-    The wrapper runs after the API's usual ACL check, and narrows that check's `allows_topic`. A
-    withheld topic gets TOPIC_AUTHORIZATION_FAILED. No wrapper is needed if the operator has
-    accepted unprotected reads, or if a topic without ACLs is denied anyway.
+    The API's usual ACL check runs first, and gives the handler a predicate, `call.allows_topic`.
+    The wrapper makes that predicate false for withheld topics too, which therefore get
+    TOPIC_AUTHORIZATION_FAILED. No wrapper is needed if the operator has accepted unprotected reads,
+    or if the usual check denies a topic without ACLs anyway.
     """
     guard, security = guard_of(services.config), services.security
     if guard is Guard.ACCEPTED or (
@@ -45,8 +46,8 @@ def protecting[Body, Response](
         topic = services.view.topic(name)
         if topic is None or not is_protected(topic.configs):
             return True
-        # If the topic has any ACL, the usual check has decided by it. Only that is asked here, so
-        # the principal and the host are left empty.
+        # The usual check has allowed this client. That counts only if the topic has ACLs, since a
+        # topic without any is open to everyone. `has_acls` needs no principal and no host.
         return guard is Guard.ACLS and (
             security.is_unrestricted(client)
             or security.cache.index.decide(
@@ -58,9 +59,8 @@ def protecting[Body, Response](
         allowed_by_acls = call.allows_topic
 
         def allows(name: str) -> bool:
-            return (allowed_by_acls is None or allowed_by_acls(name)) and may_read(
-                call.client, name
-            )
+            passes_usual_check = allowed_by_acls is None or allowed_by_acls(name)
+            return passes_usual_check and may_read(call.client, name)
 
         return handler(replace(call, allows_topic=allows))
 

@@ -187,6 +187,7 @@ async def _fetch_for_groups(
     ]
 
     def filtered(result: OffsetFetchResponseGroup) -> OffsetFetchResponseGroup:
+        """Removes the topics that the client may not see, and adds errors for the denied ones."""
         return {**result, "topics": topic_checks.shown(result["group_id"], result["topics"])}
 
     response = await handler(with_body(call, replace(call.body, groups=tuple(allowed_groups))))
@@ -215,6 +216,7 @@ async def describe_share_offsets(
     def filtered(
         result: DescribeShareGroupOffsetsResponseGroup,
     ) -> DescribeShareGroupOffsetsResponseGroup:
+        """Removes the topics that the client may not see, and adds errors for the denied ones."""
         return {**result, "topics": topic_checks.shown(result["group_id"], result["topics"])}
 
     response = await handler(with_body(call, replace(call.body, groups=tuple(allowed_groups))))
@@ -239,7 +241,9 @@ class _TopicsOfGroups[Topic: NamesTopic, Result]:
         self._access = access
         self._failure = failure
         self._name_of = name_of
+        # Group id -> the error results of its denied topics.
         self._failed: dict[str, list[Result]] = defaultdict(list)
+        # The groups whose topics must be checked in the handler's response.
         self._unchecked: set[str] = set()
 
     async def allowed(
