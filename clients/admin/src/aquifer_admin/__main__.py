@@ -19,9 +19,10 @@ def main() -> None:
         if commands_to_load := catalog.needed_by(sys.argv[1:]):
             catalog.build_app(commands_to_load)
             _configure_logging()
-        gc.freeze()
+        gc.freeze()  # Later collections need not scan the objects that the imports created.
         gc.enable()
         if isinstance(sys.stdout, io.TextIOWrapper):
+            # Characters that the output's encoding lacks are escaped, and cause no error.
             sys.stdout.reconfigure(errors="backslashreplace")
     sys.exit(cli.main())
 

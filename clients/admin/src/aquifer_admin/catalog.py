@@ -94,8 +94,11 @@ def build_app(loaded: tuple[str, ...]) -> typer.Typer:
         for name, summary in commands.items():
             if name not in loaded:
                 app.add_typer(typer.Typer(), name=name, help=summary, rich_help_panel=panel)
-            elif (command_app := importlib.import_module(module_of(name)).app).info.help:
-                # Only a group of subcommands has a help text of its own.
+                continue
+            command_app = importlib.import_module(module_of(name)).app
+            # Only the app of a command with subcommands, such as `topics`, has a help text.
+            has_subcommands = bool(command_app.info.help)
+            if has_subcommands:
                 app.add_typer(command_app, name=name, cls=PlainGroup, rich_help_panel=panel)
             else:
                 app.registered_commands += command_app.registered_commands

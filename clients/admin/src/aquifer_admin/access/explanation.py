@@ -195,10 +195,15 @@ def explain(question: Question, acls: Sequence[Acl], authorizer: Authorizer) -> 
         _decide(index, question, by_name=needs_full_name), authorizer, by_name=needs_full_name
     )
     if needs_full_name and verdict.allowed:
-        named = [acl for acl in verdict.deciding if acl.resource_name == question.resource[1]]
+        # Wildcards and prefixes match the protected topic too, but do not allow changing it.
+        _, topic_name = question.resource
+        named = [acl for acl in verdict.deciding if acl.resource_name == topic_name]
         verdict = replace(verdict, deciding=named)
-    unknown = [_ALLOW_EVERYONE] if verdict.allowed is None else []
-    unknown += [_SUPER_USERS] if not verdict.allowed and authorizer.super_users is None else []
+    unknown: list[str] = []
+    if verdict.allowed is None:
+        unknown.append(_ALLOW_EVERYONE)
+    if not verdict.allowed and authorizer.super_users is None:
+        unknown.append(_SUPER_USERS)
     notices = [
         *(
             f"{setting} could change this. It is unknown, because {authorizer.why_unknown}."
@@ -217,21 +222,25 @@ def _authorizer(configs: Mapping[str, str]) -> Authorizer:
     then hides their values. An empty value from Apache Kafka therefore means unknown.
     """
     is_broker_node = bool(configs.get(_ONLY_ON_NODES))
-    super_users_text, allow_everyone_text = (
-        configs.get(_SUPER_USERS),
-        configs.get(_ALLOW_EVERYONE, "false"),
-    )
-    super_users = frozenset(filter(None, map(str.strip, (super_users_text or "").split(";"))))
+
+    super_users_text = configs.get(_SUPER_USERS)
+    listed_names = [name.strip() for name in (super_users_text or "").split(";")]
+    super_users = frozenset(name for name in listed_names if name)
+    are_super_users_hidden = super_users_text == "" and not is_broker_node
+
+    allows_everyone: bool | None = None
+    if allow_everyone_text := configs.get(_ALLOW_EVERYONE, "false"):
+        allows_everyone = allow_everyone_text.strip().lower() == "true"
+
+    # A custom authorizer or principal builder may use other types of principal than User.
+    authorizer_class = configs.get(_AUTHORIZER) or STANDARD_AUTHORIZER
     builders = (value for key, value in configs.items() if key.endswith(_PRINCIPAL_BUILDER))
-    has_plugins = (configs.get(_AUTHORIZER) or STANDARD_AUTHORIZER) != STANDARD_AUTHORIZER or any(
-        builder not in _USUAL_BUILDERS for builder in builders
-    )
+    has_custom_builder = any(builder not in _USUAL_BUILDERS for builder in builders)
+    has_plugins = authorizer_class != STANDARD_AUTHORIZER or has_custom_builder
     return Authorizer(
         has_other_principals=has_plugins and not is_broker_node,
-        super_users=None if super_users_text == "" and not is_broker_node else super_users,
-        allows_everyone=allow_everyone_text.strip().lower() == "true"
-        if allow_everyone_text
-        else None,
+        super_users=None if are_super_users_hidden else super_users,
+        allows_everyone=allows_everyone,
         on_broker_nodes=is_broker_node,
         class_name=None if is_broker_node else configs.get(_AUTHORIZER),
         why_unknown="Apache Kafka hides its value",
@@ -278,7 +287,10 @@ def _is_protected(question: Question) -> bool:
 
 
 def _caveats(question: Question, verdict: Explanation, authorizer: Authorizer) -> Iterator[str]:
-    """Yields a sentence for each reason why the brokers might decide otherwise than `verdict`."""
+    """Yields a sentence for each reason why the brokers might decide otherwise than `verdict`.
+
+    A field of `authorizer` that is None is unknown. The verdict was made without that setting.
+    """
     if authorizer.class_name not in (None, STANDARD_AUTHORIZER):
         yield f"This is the verdict of Kafka's StandardAuthorizer; the brokers use {authorizer.class_name}."
     if verdict.allowed and authorizer.on_broker_nodes and authorizer.is_suspended is None:
@@ -286,6 +298,7 @@ def _caveats(question: Question, verdict: Explanation, authorizer: Authorizer) -
     if verdict.allowed and authorizer.on_broker_nodes is None and _is_protected(question):
         yield "On broker nodes, only an ACL with this topic's full name allows changing it."
     if not authorizer.on_broker_nodes:
+        # Apache Kafka compares hosts as text, so an IPv6 address must be spelled as Java prints it.
         for host in sorted({acl.host for acl in verdict.deciding}):
             if host != java_host(host):
                 yield f"Apache Kafka ignores an ACL for the host {host}; it must be written {java_host(host)}."

@@ -26,22 +26,18 @@ async def read_quotas(cluster: KafkaCluster) -> list[Quota]:
     """
     response = await cluster.ask_any("describe_client_quotas", components=[], strict=False)
     check(response, "list quotas", "describe-configs")
-    found = [
-        Quota(
-            entity=dict(
-                sorted(
-                    ((part.entity_type, part.entity_name) for part in entry.entity), reverse=True
-                )
-            ),
-            key=value.key,
-            value=value.value,
-        )
-        for entry in response.entries or ()
-        for value in entry.values
-    ]
-    return sorted(
-        found, key=lambda quota: ([(k, name or "") for k, name in quota.entity.items()], quota.key)
-    )
+    found = []
+    for entry in response.entries or ():
+        types_and_names = [(part.entity_type, part.entity_name) for part in entry.entity]
+        for value in entry.values:
+            entity = dict(sorted(types_and_names, reverse=True))
+            found.append(Quota(entity=entity, key=value.key, value=value.value))
+    return sorted(found, key=_sort_key)
+
+
+def _sort_key(quota: Quota) -> tuple[list[tuple[str, str]], str]:
+    """Orders quotas by entity and then by key. A default entity, whose name is None, is first."""
+    return [(kind, name or "") for kind, name in quota.entity.items()], quota.key
 
 
 async def alter_quotas(

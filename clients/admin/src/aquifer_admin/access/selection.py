@@ -3,7 +3,7 @@
 import ipaddress
 import itertools
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
@@ -90,7 +90,10 @@ class Selection:
                 wildcard or a prefix that covers a selected resource, and those for `User:*`.
         """
         hosts = set(map(java_host, self.hosts))
-        principals = {*self.principals, *(["User:*"] if applying and self.principals else [])}
+        principals = set(self.principals)
+        if applying and principals:
+            principals.add("User:*")
+        # An option that was not given is empty or None, and every ACL agrees with it.
         return [
             acl
             for acl in acls
@@ -113,12 +116,9 @@ class Selection:
         if not applying:
             is_same_pattern = acl.pattern_type == self._pattern(acl.resource_type)
             return is_same_pattern and acl.resource_name in names
-        return any(
-            name.startswith(acl.resource_name)
-            if is_prefix
-            else acl.resource_name in (name, WILDCARD)
-            for name in names
-        )
+        if is_prefix:
+            return any(name.startswith(acl.resource_name) for name in names)
+        return any(acl.resource_name in (name, WILDCARD) for name in names)
 
     def _pattern(self, kind: int) -> PatternType:
         is_prefix = self.prefixed and kind != ResourceType.CLUSTER
@@ -128,7 +128,9 @@ class Selection:
         """Returns the pairs of resource and operation, from either `--operation` or the roles."""
         if self.idempotent and not self.producer:
             raise UsageError("--idempotent needs --producer")
-        if bool(self.operations) == (self.producer or self.consumer):
+        has_operations = bool(self.operations)
+        has_role = self.producer or self.consumer
+        if has_operations == has_role:  # Both were given, or neither.
             raise UsageError("give either --operation, or --producer, --consumer or both")
         return (
             itertools.product(self.resources, self.operations) if self.operations else self._roles()
@@ -145,16 +147,21 @@ class Selection:
             raise UsageError("--producer and --consumer need --topic")
         if self.consumer and ResourceType.GROUP not in resource_kinds:
             raise UsageError("--consumer needs --group; give '*' for every group")
-        grants_of_roles = list(
-            itertools.compress((_PRODUCER, _CONSUMER), (self.producer, self.consumer))
-        )
+        # For each chosen role, the operations that it grants on each kind of resource.
+        grants_of_roles: list[Mapping[ResourceType, Sequence[Operation]]] = []
+        if self.producer:
+            grants_of_roles.append(_PRODUCER)
+        if self.consumer:
+            grants_of_roles.append(_CONSUMER)
         if unused_kinds := resource_kinds.difference(*grants_of_roles):
             raise UsageError(
                 f"--{word(ResourceType, min(unused_kinds))} has no effect here: --producer takes topics and"
                 " transactional ids, and --consumer topics and groups"
             )
         for grants, resource in itertools.product(grants_of_roles, self.resources):
-            yield from ((resource, operation) for operation in grants.get(resource[0], ()))
+            kind, _ = resource
+            for operation in grants.get(kind, ()):
+                yield resource, operation
         if self.idempotent:
             yield CLUSTER, Operation.IDEMPOTENT_WRITE
 
@@ -195,7 +202,7 @@ def doubts_about(acl: Acl) -> Iterator[str]:
 
 def check_topic(name: str, *, is_prefix: bool = False) -> None:
     """Raises `UsageError` unless a topic can have this name or prefix, or it is the wildcard."""
-    # A name may begin with dots, but not consist of one or two.
+    # "." and ".." are illegal names but legal prefixes, so they are checked with a letter added.
     problem = topic_name_problem(f"{name}x" if is_prefix and name in (".", "..") else name)
     if problem and name not in ("", WILDCARD):
         remedy = "; repeat --topic for each name" if "," in name else ""
@@ -219,7 +226,8 @@ def _check_host(host: str) -> None:
 def check_principal(principal: str) -> None:
     """Raises `UsageError` for a misspelling of `User:name`."""
     kind, _, name = principal.partition(":")
-    if not name or name != name.strip() or (kind != "User" and kind.strip().lower() == "user"):
+    is_type_misspelled = kind != "User" and kind.strip().lower() == "user"
+    if not name or name != name.strip() or is_type_misspelled:
         raise UsageError(f"invalid principal {shortened(principal)!r}; write User:NAME")
     if re.search(r"[,;\s]User:", name):
         raise UsageError(f"{shortened(principal)!r} is a list; repeat --principal for each user")

@@ -156,9 +156,10 @@ async def absence_confirmed(cluster: KafkaCluster, *, dry_run: bool) -> AsyncIte
 async def _alter(
     cluster: KafkaCluster, field: str, changes: Sequence[dict[str, Any]], task: str = ""
 ) -> None:
-    """Applies changes of credentials, each in its own request, which may name a user only once.
+    """Sends each change of a credential in its own request.
 
-    Deleting a credential that does not exist is no error.
+    The changes are not batched, because a request may name a user only once. Deleting a credential
+    that does not exist is no error.
 
     Args:
         field: the request's field for the changes, `deletions` or `upsertions`.

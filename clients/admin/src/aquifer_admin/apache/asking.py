@@ -78,27 +78,28 @@ async def connect_to_apache(
         yield None
         return
     async with connect(session, settings) as cluster:
-        # The id alone is not enough: broker nodes can recover the cluster of an Apache Kafka.
-        is_broker_nodes = cluster.cluster_id == nodes.cluster_id and node_addresses & set(
-            cluster.brokers.values()
-        )
+        # `--bootstrap` may be another name for the broker nodes. An equal cluster id does not prove
+        # that, because broker nodes that have recovered an Apache Kafka cluster have its id too.
+        has_same_id = cluster.cluster_id == nodes.cluster_id
+        is_broker_nodes = has_same_id and not node_addresses.isdisjoint(cluster.brokers.values())
         yield None if is_broker_nodes else cluster
 
 
 async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -> Asked:
     """Returns a cluster's brokers and topics with their configs: all topics, or only `topic`.
 
-    With `logs`, the result also has each partition's offsets, sizes and growth. With `logs` and for
-    all topics, only the configs that concern tiering are read.
+    With `logs`, the result also has each partition's offsets, sizes and growth. If the logs of all
+    topics are wanted, only the configs that concern tiering are read.
     """
     response = await cluster.describe(None if topic is None else [topic])
     for described in response.topics:
         if described.error_code == KafkaError.TOPIC_AUTHORIZATION_FAILED:
             raise refusal(f"topic {described.name!r}", described.error_code)
-    existing = [topic for topic in response.topics if topic.topic_id and topic.partitions]
-    names = [topic.name or "" for topic in existing]
-    configs = await _ask_configs(cluster, names, _TIERING_KEYS if logs and topic is None else None)
-    topics = tuple(_topic(topic, configs.get(topic.name or "", ())) for topic in existing)
+    existing = [entry for entry in response.topics if entry.topic_id and entry.partitions]
+    names = [entry.name or "" for entry in existing]
+    config_keys = _TIERING_KEYS if logs and topic is None else None
+    configs = await _ask_configs(cluster, names, config_keys)
+    topics = tuple(_topic(entry, configs.get(entry.name or "", ())) for entry in existing)
     brokers = tuple(map(_broker, response.brokers))
     asked = Asked(
         snapshot=Snapshot(version=0, brokers=brokers, topics=topics),
@@ -106,6 +107,7 @@ async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -
         settings={name: {row.name: row.value for row in rows} for name, rows in configs.items()},
     )
     if logs:
+        # `_ask_offsets` and `_ask_growth` store their results in `asked` themselves.
         asked.sizes, _ = await asyncio.gather(
             _ask_sizes(cluster, topics if topic else None), _ask_offsets(cluster, asked)
         )
@@ -293,6 +295,8 @@ async def _ask_offsets(cluster: KafkaCluster, asked: Asked) -> None:
         start, local_start, highest_remote, last_stable, end = (
             offsets.get(key) for offsets in answers
         )
+        # Each value is an offset or an error. It is None if it was not asked for, as the tiering
+        # offsets of a topic that is not tiered.
         if (
             isinstance(start, int)
             and isinstance(end, int)

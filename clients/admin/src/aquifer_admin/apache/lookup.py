@@ -39,21 +39,26 @@ async def find_apache_topic(
         return None, Apache()
     apache = await read_apache(session, nodes, name)
     candidates = [topic for topic in apache.topics if topic_id in (None, topic.topic_id)]
-    candidates = [topic for topic in candidates if not topic.is_gone] or candidates
+    existing = [topic for topic in candidates if not topic.is_gone]
+    candidates = existing or candidates
     if bootstrap_cluster := apache.asked:
-        candidates = [
+        at_bootstrap = [
             topic for topic in candidates if topic.cluster_id == bootstrap_cluster.cluster_id
-        ] or candidates
-    is_ambiguous = candidates[1:]
-    if is_ambiguous:
+        ]
+        candidates = at_bootstrap or candidates
+    if len(candidates) > 1:
         named = (
             f"{topic.topic_id} in cluster {topic.cluster_id or 'unknown'}" for topic in candidates
         )
         raise InvalidRequestError(
             f"several topics are called {name!r}: {', '.join(named)}; choose one with --topic-id or --bootstrap"
         )
-    if candidates or has_broker_nodes(nodes):
-        return next(iter(candidates), None), apache
+    if candidates:
+        return candidates[0], apache
+    if has_broker_nodes(nodes):
+        return None, apache
+    # Without broker nodes, only Apache Kafka can have the topic. Its plugin does not report every
+    # topic, so the topic may exist unless the cluster at `--bootstrap` has answered.
     if apache.problem:
         raise apache.problem
     if apache.asked is None and (apache.clusters or await _is_in_store(session, name)):
@@ -67,16 +72,17 @@ async def find_apache_topic(
 
 
 def unconfirmed_notices(topics: Iterable[ApacheTopic], nodes: Snapshot) -> list[str]:
-    """Returns a notice if the metadata service's segments of some topics may be outdated.
+    """Returns a notice if the segments that the metadata service lists for a topic may be outdated.
 
-    That is so for a tiered topic that no leader reports, because Kafka may keep its segment
-    metadata itself.
+    When no leader reports a tiered topic, Kafka may be keeping the topic's segment metadata itself.
+    The metadata service then has only an old copy.
     """
-    # If there are broker nodes, a topic that no cluster has claimed may be theirs, from a rebuild.
+    # A topic without a cluster id is skipped if there are broker nodes: it may be a topic of the
+    # broker nodes that a rebuild has restored.
     of_kafka = (topic for topic in topics if topic.cluster_id or not has_broker_nodes(nodes))
     if not (names := [topic.name for topic in of_kafka if topic.is_unconfirmed]):
         return []
-    more = f" and {len(names) - 1:,} more" if names[1:] else ""
+    more = f" and {len(names) - 1:,} more" if len(names) > 1 else ""
     return [
         f"No leader reports topic {names[0]}{more}. If Kafka keeps the segment metadata itself, this shows an"
         " outdated copy; --bootstrap tells."

@@ -160,15 +160,17 @@ class ApacheCluster:
     def brokers_on_service(self) -> set[int]:
         """The ids of the running brokers that are known to use Aquifer's metadata manager.
 
-        A broker's configs decide if they were read, because they are newer than its report.
-        Otherwise a recent report shows that the broker uses it.
+        If a broker's configs were read, they decide, because they are newer than its report. Any
+        other broker counts if it has reported recently, since only that manager sends reports.
         """
         reporting = {broker.report.broker_id for broker in self.reports if is_reporting(broker)}
-        return (reporting - self.configs.keys()) | {
+        known_by_report = reporting - self.configs.keys()
+        known_by_configs = {
             broker_id
             for broker_id, configs in self.configs.items()
             if is_tiering_on(configs) and configs.get(METADATA_MANAGER) == OUR_METADATA_MANAGER
         }
+        return known_by_report | known_by_configs
 
     def uses_metadata_service(self, log: ApacheLog) -> bool:
         """Whether the partition's leader is known to keep its segments with Aquifer's metadata manager."""

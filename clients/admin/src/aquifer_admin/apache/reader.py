@@ -60,9 +60,10 @@ async def read_apache(
         )
         for cluster_id in {*reports, *answers}
     }
-    topics = (topic for cluster in clusters.values() for topic in cluster.topics)
-    tiered_ids = {topic.topic_id for topic in topics if topic.is_tiered}
-    if only_stored := [topic for topic in stored_topics if topic.topic_id not in tiered_ids]:
+    # Add the topics that still have remote segments, although no cluster tiers them.
+    known_topics = (known for cluster in clusters.values() for known in cluster.topics)
+    tiered_ids = {known.topic_id for known in known_topics if known.is_tiered}
+    if only_stored := [stored for stored in stored_topics if stored.topic_id not in tiered_ids]:
         partition_numbers = defaultdict(list)
         for where in await session.metadata.remote_partitions(topic or ""):
             partition_numbers[str(where.topic_id)].append(where.partition)
@@ -96,7 +97,8 @@ async def _ask(
         asked = await asking.ask_cluster(cluster, topic, logs=logs)
         reporting = filter(is_reporting, reports.get(asked.cluster_id, ()))
         silent = cluster.brokers.keys() - {broker.report.broker_id for broker in reporting}
-        # Every broker's configs are needed only to compare brokers, which is not done for one topic.
+        # A view of all topics compares the brokers, so it needs every broker's configs. For one
+        # topic, configs are needed only to learn which metadata manager a silent broker uses.
         wanted = cluster.brokers.keys() if topic is None else silent
         for broker_id, configs in (await cluster.broker_configs(wanted)).items():
             if not isinstance(configs, AquiferError):
@@ -116,31 +118,14 @@ def _cluster(
     leaders = leaders_of(reports)
     # A silent broker's last report may be outdated, so it is used only if Kafka was not asked.
     trusted = [broker for broker in reports if asked is None or is_reporting(broker)]
-    reported_replicas: defaultdict[str, defaultdict[int, list[Replica]]] = defaultdict(
-        lambda: defaultdict(list)
-    )
-    for replica in (replica for broker in trusted for replica in replicas_of(broker)):
-        if name in (None, replica.topic.name):
-            reported_replicas[replica.topic.topic_id][replica.state.partition].append(replica)
+    reported_replicas = _replicas_by_topic(trusted, name)
     described = {str(info.topic_id): info for info in asked.snapshot.topics} if asked else {}
     topics = []
     for topic_id in reported_replicas.keys() | described.keys():
         answers = asked if topic_id in described else None
-        info = described.get(topic_id) or _reported_topic(reported_replicas[topic_id], leaders)
-        configs = answers.settings.get(info.name) if answers else None
-        if configs and configs.get(REMOTE_STORAGE_ENABLE) == "true":
-            # Kafka expires remote segments even if the policy is empty.
-            configs = {**configs, "cleanup.policy": configs.get("cleanup.policy") or "delete"}
-        if configs is None and topic_id in reported_replicas:
-            # The plugin reports only tiered topics.
-            info = replace(info, configs={**info.configs, REMOTE_STORAGE_ENABLE: "true"})
-        replicas: Mapping[int, Sequence[Replica]] = reported_replicas.get(topic_id, {})
-        logs = [
-            _log(info, partition, replicas.get(partition.partition, ()), leaders, answers)
-            for partition in info.partitions
-        ]
-        settings = None if configs is None else retention_of(configs, {})
-        topics.append(ApacheTopic(cluster_id=cluster_id, info=info, logs=logs, settings=settings))
+        replicas = reported_replicas.get(topic_id, {})
+        info = described.get(topic_id) or _reported_topic(replicas, leaders)
+        topics.append(_merged_topic(cluster_id, info, replicas, leaders, answers))
     cluster = ApacheCluster(
         cluster_id=cluster_id,
         is_asked=asked is not None,
@@ -153,11 +138,57 @@ def _cluster(
     return replace(cluster, topics=list(_with_unknown_segments(cluster))) if asked else cluster
 
 
+def _replicas_by_topic(
+    reports: Iterable[ReportedBroker], name: str | None
+) -> dict[str, dict[int, list[Replica]]]:
+    """Groups the reported replicas by topic id and then by partition number.
+
+    If `name` is given, only the topics with that name are included.
+    """
+    grouped: dict[str, dict[int, list[Replica]]] = {}
+    for broker in reports:
+        for replica in replicas_of(broker):
+            if name in (None, replica.topic.name):
+                by_partition = grouped.setdefault(replica.topic.topic_id, {})
+                by_partition.setdefault(replica.state.partition, []).append(replica)
+    return grouped
+
+
+def _merged_topic(
+    cluster_id: str,
+    info: TopicInfo,
+    replicas: Mapping[int, Sequence[Replica]],
+    leaders: Mapping[tuple[str, int], Replica],
+    asked: Asked | None,
+) -> ApacheTopic:
+    """Builds a topic from the reports of its replicas and from Kafka's answers.
+
+    Args:
+        replicas: the topic's reported replicas by partition number; empty if none is reported.
+        leaders: the replicas that report themselves as leaders, by topic id and partition.
+        asked: None unless Kafka has described this topic.
+    """
+    configs = asked.settings.get(info.name) if asked else None
+    if configs and configs.get(REMOTE_STORAGE_ENABLE) == "true":
+        # Kafka expires remote segments even if the policy is empty.
+        configs = {**configs, "cleanup.policy": configs.get("cleanup.policy") or "delete"}
+    if configs is None and replicas:
+        # The configs are unknown, but the plugin reports only tiered topics.
+        info = replace(info, configs={**info.configs, REMOTE_STORAGE_ENABLE: "true"})
+    logs = [
+        _log(info, partition, replicas.get(partition.partition, ()), leaders, asked)
+        for partition in info.partitions
+    ]
+    settings = None if configs is None else retention_of(configs, {})
+    return ApacheTopic(cluster_id=cluster_id, info=info, logs=logs, settings=settings)
+
+
 def _with_unknown_segments(cluster: ApacheCluster) -> Iterator[ApacheTopic]:
     """Yields the topics of an asked cluster, with `why_segments_unknown` set where it applies.
 
-    It applies to a tiered topic whose segments the metadata service does not keep, or keeps only
-    for some replicas.
+    The metadata service knows only the segments of brokers that use Aquifer's metadata manager
+    (RLMM). A tiered topic's segments are therefore unknown if a broker of the topic uses another
+    manager, or if no broker is known to use Aquifer's.
     """
     with_our_manager = cluster.brokers_on_service
     with_other_manager = {
@@ -165,9 +196,10 @@ def _with_unknown_segments(cluster: ApacheCluster) -> Iterator[ApacheTopic]:
         for broker_id, configs in cluster.configs.items()
         if has_other_metadata_manager(configs)
     }
+    has_only_other_managers = bool(with_other_manager) and not with_our_manager
     for topic in cluster.topics:
         reason = None
-        if with_other_manager & topic.replicas or (with_other_manager and not with_our_manager):
+        if with_other_manager & topic.replicas or has_only_other_managers:
             reason = (
                 f"Apache Kafka keeps the segment metadata of topic {topic.name} with another "
                 "manager than Aquifer's"
@@ -189,6 +221,7 @@ def _brokers(reports: Sequence[ReportedBroker], asked: Asked | None) -> Iterator
             yield BrokerInfo(broker_id=broker.report.broker_id, incarnation="")
     else:
         yield from asked.snapshot.brokers
+        # Kafka lists only live brokers, so a broker that has a replica but is not listed is down.
         partitions = (info for topic in asked.snapshot.topics for info in topic.partitions)
         down |= {broker_id for partition in partitions for broker_id in partition.replicas}
         down -= {broker.broker_id for broker in asked.snapshot.brokers}
@@ -236,11 +269,9 @@ def _log(
     leader_replica = leaders.get((str(topic.topic_id), partition.partition))
     if leader_replica and leader_replica.broker.report.broker_id != partition.leader:
         leader_replica = None
-    offsets, end_offset = (
-        (leader_replica.state.led, leader_replica.state.log_end_offset)
-        if leader_replica
-        else (None, 0)
-    )
+    # `state.led` is the part of a report that only a leader has, with the log's offsets.
+    offsets = leader_replica.state.led if leader_replica else None
+    end_offset = leader_replica.state.log_end_offset if leader_replica else 0
     if asked and key in asked.offsets:
         answered, end_offset = asked.offsets[key]
         offsets = _with_offsets(offsets, answered)
@@ -276,9 +307,11 @@ def _add_stored(
 ) -> None:
     """Adds to `clusters` the topics that have remote segments, but that no cluster says it tiers.
 
-    A topic goes to the cluster that has claimed it, or else to one that knows its id, or else to
-    the cluster with the empty id. It is marked `is_left` if its segments were evidently left
-    behind: the cluster was asked or reports, and is not deleting segments.
+    A topic goes to the cluster that its stored row names, or else to a cluster that knows its id,
+    or else to the cluster with the empty id.
+
+    A topic is marked `is_left` if its cluster has evidently left the segments behind. That takes
+    current information, from an answer or a recent report, and no broker that is deleting segments.
 
     Args:
         numbers: the numbers of the partitions that the metadata service knows, by topic id.
@@ -288,14 +321,10 @@ def _add_stored(
         for cluster_id in clusters
     }
     for row in stored:
-        owner_id = row.cluster_id or next(
-            (
-                cluster_id
-                for cluster_id in topics_by_cluster
-                if row.topic_id in topics_by_cluster[cluster_id]
-            ),
-            "",
+        clusters_with_topic = (
+            cluster_id for cluster_id, topics in topics_by_cluster.items() if row.topic_id in topics
         )
+        owner_id = row.cluster_id or next(clusters_with_topic, "")
         cluster = clusters.setdefault(owner_id, ApacheCluster(cluster_id=owner_id))
         known = topics_by_cluster.setdefault(owner_id, {})
         topic = known.get(row.topic_id) or _stored_topic(row, sorted(numbers.get(row.topic_id, ())))
@@ -303,7 +332,8 @@ def _add_stored(
         is_deleting = any(report.pending_deletions for report in running)
         # Kafka has the topic but has not shown its configs, so it may well be tiered.
         is_undescribed = row.topic_id in known and topic.settings is None
-        is_left = (cluster.is_asked or bool(running)) and not (is_deleting or is_undescribed)
+        has_current_information = cluster.is_asked or bool(running)
+        is_left = has_current_information and not is_deleting and not is_undescribed
         known[row.topic_id] = replace(topic, is_left=is_left, is_restored=row.is_restored)
     for cluster_id, known in topics_by_cluster.items():
         ordered = sorted(known.values(), key=lambda topic: (topic.name, topic.topic_id))

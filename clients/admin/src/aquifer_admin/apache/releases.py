@@ -36,8 +36,9 @@ def release_of(reported: str, metadata_level: int | None) -> Release:
     if series := _SERIES_BY_LEVEL.get(metadata_level or 0):
         text = f"Kafka {version_text(series)} (patch release unknown)"
         return Release(first=(*series, 0), last=(*series, math.inf), text=text)
-    if (metadata_level or 0) > (newest := max(_SERIES_BY_LEVEL)):
-        series = _SERIES_BY_LEVEL[newest]
+    highest_known_level = max(_SERIES_BY_LEVEL)
+    if (metadata_level or 0) > highest_known_level:
+        series = _SERIES_BY_LEVEL[highest_known_level]
         return Release(first=(*series, 0), text=f"Kafka {version_text(series)} or later")
     return Release()
 

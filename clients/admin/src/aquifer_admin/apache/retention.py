@@ -18,7 +18,8 @@ def first_kept(
     """
     for segment in segments:
         log_bytes -= segment.segment_size_bytes
-        if log_bytes < limit.size_bytes and now_ms - segment.age_mark_ms <= limit.age_ms:
+        age_ms = now_ms - segment.age_mark_ms  # Normally the age of the segment's newest record.
+        if log_bytes < limit.size_bytes and age_ms <= limit.age_ms:
             return segment
     return None
 
@@ -26,21 +27,26 @@ def first_kept(
 def is_in_lineage(segment: RemoteLogSegmentMetadata, lineage: Mapping[int, int]) -> bool:
     """Whether a leader has the segment's records, given its `lineage`: start offsets by epoch.
 
-    That is so if the leader and the segment have the same epoch at the segment's end. Every segment
-    is in an empty lineage.
+    The leader has them if its epoch at the segment's end offset is the segment's last epoch. An
+    empty lineage accepts every segment.
     """
-    epochs = [epoch for epoch, start in lineage.items() if start <= segment.end_offset]
-    return not lineage or max(epochs, default=-1) == max(segment.segment_leader_epochs)
+    if not lineage:
+        return True
+    begun_epochs = [epoch for epoch, start in lineage.items() if start <= segment.end_offset]
+    leader_epoch_at_end = max(begun_epochs, default=-1)
+    return leader_epoch_at_end == max(segment.segment_leader_epochs)
 
 
 def counted_bytes(segments: Iterable[RemoteLogSegmentMetadata], highest_offset: int) -> int:
-    """Returns the total size of remote segments, as the plugin lets Kafka count it for retention.
+    """Returns the size of a log's remote segments that the plugin gives Kafka for retention.
 
-    `segments` are in offset order. One is left out if it overlaps an earlier segment, or if it ends
-    above `highest_offset`, the highest copied offset, and so overlaps uncopied local segments.
+    No offset is counted twice. A segment is left out if it overlaps an earlier segment. It is also
+    left out if it ends above `highest_offset`, the highest copied offset, because it then overlaps
+    local segments that are not copied yet. `segments` must be in offset order.
     """
-    size_bytes, end_offset = 0, -1
+    size_bytes, last_counted_offset = 0, -1
     for segment in segments:
-        if end_offset < segment.start_offset and segment.end_offset <= highest_offset:
-            size_bytes, end_offset = size_bytes + segment.segment_size_bytes, segment.end_offset
+        if segment.start_offset > last_counted_offset and segment.end_offset <= highest_offset:
+            size_bytes += segment.segment_size_bytes
+            last_counted_offset = segment.end_offset
     return size_bytes

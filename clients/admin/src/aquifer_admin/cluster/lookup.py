@@ -25,7 +25,7 @@ def has_broker_nodes(snapshot: Snapshot) -> bool:
     """Whether a broker node has ever registered.
 
     The list of brokers is not enough, because a stateless broker is removed from the list when it
-    stops.
+    stops. A topic, or the epoch of a removed broker, also proves that there was a broker node.
     """
     return bool(snapshot.brokers or snapshot.topics or snapshot.removed_broker_epoch)
 
@@ -57,7 +57,8 @@ async def find_topic(
             topic's id; or `topic_id` is None although another cluster uses the name too.
     """
     snapshot = snapshot or await peer.snapshot()
-    if all(topic.name != name for topic in snapshot.topics) and await _reported_ids(peer, name):
+    is_on_broker_nodes = any(topic.name == name for topic in snapshot.topics)
+    if not is_on_broker_nodes and await _reported_ids(peer, name):  # Apache Kafka reports the name.
         raise InvalidRequestError(
             f"topic {name!r} is Apache Kafka's, and this command applies only to broker nodes; use Kafka's own tools"
         )
@@ -98,7 +99,8 @@ async def _other_ids(peer: Metadata, topic: TopicInfo) -> set[str]:
     """
     remote = await peer.remote_partitions(topic.name)
     others = {str(where.topic_id) for where, has_segments in remote.items() if has_segments}
-    if others := others - {str(topic.topic_id)}:
+    others.discard(str(topic.topic_id))
+    if others:
         # After a rebuild, the partitions of this cluster's deleted topics are listed too.
         pages = await peer.list_trashed_topics(topic=topic.name)
         others -= {deleted.topic_id for page in pages for deleted in page.topics}

@@ -84,15 +84,17 @@ async def read_briefly(session: Session) -> Listing:
 
 
 async def _read_all(managers: Sequence[Manager], topic: str, *, brief: bool) -> Listing:
-    """Lists partitions on several managers, and keeps the highest-ranked entry for each partition."""
-    # A partition that moved may still be listed by its old manager; the leader's manager takes
-    # precedence.
+    """Lists partitions on several managers, and keeps one entry for each partition.
+
+    A partition that has moved may still be listed by its old manager. The entry with the highest
+    `rank` wins: first by leader epoch, and then by whether it is from the leader's manager. With
+    `brief`, a partition that is up to date is counted, but has no row.
+    """
+    listings = await in_parallel(_read_one(manager, topic, brief=brief) for manager in managers)
     best: dict[tuple[str, int], _Listed] = {}
-    for listing in await in_parallel(
-        _read_one(manager, topic, brief=brief) for manager in managers
-    ):
+    for listing in listings:
         for entry in listing:
-            if entry.rank > best.setdefault(entry.key, entry).rank:
+            if entry.key not in best or entry.rank > best[entry.key].rank:
                 best[entry.key] = entry
     rows = (entry.row for entry in best.values() if entry.row)
     return Listing(sorted(rows, key=lambda row: row.name), len(best))
@@ -103,14 +105,13 @@ async def _read_one(peer: Manager, topic: str, *, brief: bool) -> list[_Listed]:
     found = list[_Listed]()
     async with peer.list_partitions.open(topic=topic, brief=brief) as pages:
         async for page in pages:
-            found += (
-                _Listed((row.topic_id, row.partition), (row.leader_epoch, row.leader), None)
-                for row in page.up_to_date
-            )
+            for named in page.up_to_date:
+                key = named.topic_id, named.partition
+                found.append(_Listed(key=key, rank=(named.leader_epoch, named.leader), row=None))
             for state in page.partitions:
-                where, row = state.topic_id_partition, ManagedPartition(state, peer.address)
-                key = where.topic_id, where.partition
-                found.append(_Listed(key, (state.leader_epoch, state.leader), row))
+                key = state.topic_id_partition.topic_id, state.topic_id_partition.partition
+                row = ManagedPartition(state, peer.address)
+                found.append(_Listed(key=key, rank=(state.leader_epoch, state.leader), row=row))
     return found
 
 

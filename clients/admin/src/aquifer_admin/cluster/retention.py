@@ -90,7 +90,8 @@ class Retention:
             return Limit()
         age_ms, size_bytes = self["retention.ms"], self["retention.bytes"]
         if self.is_copied:
-            age_ms = (self["remote.log.retention.minutes"] or 0) * 60_000 or age_ms
+            if remote_minutes := self["remote.log.retention.minutes"]:
+                age_ms = remote_minutes * 60_000
             size_bytes = self["remote.log.retention.bytes"] or size_bytes
         return Limit(age_ms=_bound(age_ms), size_bytes=_bound(size_bytes))
 
@@ -117,9 +118,9 @@ class Retention:
     def changes_to_tier(self) -> dict[str, Any]:
         """Returns the config changes with which tiering would free the topic's disks.
 
-        They turn copying on, and limit `segment.ms` to an hour. They also set a local retention of
-        an hour, unless the topic has a local retention below its total, or keeps records for an
-        hour or less.
+        The changes turn copying on, and limit `segment.ms` to an hour. If records would then still
+        stay on disk for their whole retention, and that is longer than an hour, the changes also
+        set a local retention of an hour. Configs that already have the wanted value are left out.
         """
         changes: dict[str, Any] = {REMOTE_STORAGE_ENABLE: True, _COPY_DISABLE: False}
         for key in ("retention.ms", "retention.bytes"):
@@ -185,15 +186,17 @@ async def read_default_properties(
 ) -> dict[str, tuple[str, str | None]]:
     """Returns the broker properties that give topics their defaults, as (value, scope) by name.
 
-    They are those of one broker, a live one if possible. Its dynamic configs override the
-    cluster-wide ones, which override its file. Invalid values are left out.
+    The properties are read from one broker, a live one if possible. The broker's own dynamic
+    configs override the cluster-wide dynamic configs, and both override the broker's properties
+    file. Invalid values are left out.
 
     The scope is the broker's id for its own dynamic config, empty for a cluster-wide one, and None
     for a property in its file.
     """
     properties: dict[str, tuple[str, str | None]] = {}
-    scopes = [""]
-    if broker := max(snapshot.brokers, key=lambda broker: broker.alive, default=None):
+    scopes = [""]  # A later scope overrides an earlier one.
+    broker = max(snapshot.brokers, key=lambda candidate: candidate.alive, default=None)
+    if broker:
         scopes.append(str(broker.broker_id))
         configs = await metadata.describe_configs(ConfigResource.BROKER, str(broker.broker_id))
         in_file = configs.topic_defaults or {}

@@ -53,15 +53,18 @@ async def locate_partitions(
             f"no topic {name!r} has id {topic_id}; use one of {', '.join(ids)}",
             reason=ErrorReason.TOPIC_NOT_FOUND,
         )
+    # The sources overlap, so the same partition may have been found several times.
     unique = {
         (str(where.topic_id), where.partition): where
         for where in found
         if topic_id in (None, str(where.topic_id))
     }
-    matching = [unique[key] for key in sorted(unique) if partition in (None, key[1])]
+    ordered = [unique[key] for key in sorted(unique)]
+    matching = [where for where in ordered if partition in (None, where.partition)]
     if name is not None and not matching:
+        highest = max(where.partition for where in ordered)
         raise RemoteResourceNotFoundError(
-            f"topic {name!r} has no partition {partition}; the highest is {max(key[1] for key in unique)}",
+            f"topic {name!r} has no partition {partition}; the highest is {highest}",
             reason=ErrorReason.PARTITION_NOT_FOUND,
             metadata={"topic": name},
         )

@@ -59,8 +59,12 @@ def topic_settings(
     `properties` maps each broker property that sets a topic default to its value and scope, as
     `read_default_properties` returns them.
     """
+    # `stored` has the configs that a user has set (`declared`), and those that the cluster added.
     declared, stored = declared_configs(topic.configs), topic.configs
-    stated, in_force = parsed_defaults(properties), parsed_defaults(properties, snapshot.defaults)
+    broker_defaults = parsed_defaults(properties)
+    # The defaults that all brokers last agreed on take precedence over one broker's own.
+    effective_defaults = parsed_defaults(properties, snapshot.defaults)
+    # The warnings about defaults that this topic relies on, and on which the brokers disagree.
     disputes = {
         default.key: default.dispute
         for default in snapshot.defaults
@@ -70,7 +74,8 @@ def topic_settings(
     def setting(name: str) -> Setting:
         """Takes the value that a user set, or else one that the cluster added, or else the default."""
         if name in declared:
-            if stored.get(name) != declared[name] and not conversion_of(stored):
+            is_overridden = stored.get(name) != declared[name]
+            if is_overridden and conversion_of(stored) is None:
                 warning = "It has no effect, because the cluster has made the topic coordinated."
                 return Setting(
                     name=name, value=declared[name], source=Source.TOPIC, warning=warning
@@ -79,14 +84,16 @@ def topic_settings(
         if name in stored:
             return Setting(name=name, value=stored[name], source=Source.IMPLIED)
         definition = TOPIC_DEFINITIONS[name]
-        value = _text(in_force.get(name, definition.default))
+        value = _text(effective_defaults.get(name, definition.default))
         synonym = next((given for given in definition.synonyms if given in properties), None)
-        # `stated` has one broker's own defaults. `in_force` also applies the defaults that the
-        # brokers last agreed on, which take precedence.
-        if value != _text(stated.get(name, definition.default)):
+        if value != _text(broker_defaults.get(name, definition.default)):
+            # The broker's properties give another value, so this is the one that brokers agreed on.
             source, synonym = Source.AGREED, None
+        elif synonym is None:
+            source = Source.DEFAULT
         else:
-            source = Source.DEFAULT if synonym is None else _source_of(properties[synonym][1])
+            _, scope = properties[synonym]
+            source = _source_of(scope)
         return Setting(
             name=name,
             value=value,

@@ -55,11 +55,9 @@ async def list_brokers(session: Session) -> Report:
         kafka_id = view.kafka_cluster_id
         cluster_rows = [asdict(load) | kafka_fields(kafka_id) for load in await view.broker_loads()]
         title = "Brokers" if kafka_id is None else f"Brokers of Apache Kafka cluster {kafka_id}"
-        tables += (
-            [table(title, _BROKER if kafka_id is None else _OF_KAFKA, cluster_rows)]
-            if cluster_rows
-            else []
-        )
+        columns = _BROKER if kafka_id is None else _OF_KAFKA
+        if cluster_rows:
+            tables.append(table(title, columns, cluster_rows))
         rows += cluster_rows
     body = stacked(*tables or ["Brokers: none"])
     return with_notices(Report(document={"brokers": rows}, body=body), clusters.notices)
@@ -159,8 +157,10 @@ async def accept_loss(
 
 def _lost_offsets(log: MissingLog) -> str:
     """Describes the offsets that are lost if a missing log is given up, for the table."""
-    known = range(log.kept_end_offset, log.known_end_offset)
-    text = f"{offsets_text(known)}, and any later" if known else f"any from {known.start}"
+    # Remote segments or running replicas have the records below `kept_end_offset`. The partition
+    # has certainly reached `known_end_offset`, and may have gone further.
+    lost = range(log.kept_end_offset, log.known_end_offset)
+    text = f"{offsets_text(lost)}, and any later" if lost else f"any from {lost.start}"
     if log.may_be_on:
         text += f", unless broker {' or '.join(map(str, log.may_be_on))} returns with them"
     return text

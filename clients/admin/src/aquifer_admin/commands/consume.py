@@ -135,9 +135,11 @@ async def _copy(
 ) -> None:
     """Prints records until the reader is done or `count` are printed, and commits their offsets.
 
-    An offset is committed only after the program at the other end of a pipe has read its record. If
-    the output is a file, a progress bar counts the records. `total`, the number of offsets to read,
-    is an upper bound for that count.
+    If the output is a pipe, a record's offset is committed only after the program at the other end
+    has read the record.
+
+    If the output is a file, a progress bar counts the records. `total` is the number of offsets to
+    read, or None if there is no end.
     """
     with progress_by_count() as progress:
         if not printer.is_file:
@@ -156,7 +158,9 @@ async def _copy(
                 progress.advance(bar, len(batch.records))
                 count = None if count is None else count - len(batch.records)
         except BaseException as error:
-            # After a closed pipe, it is unknown how much of the output was read.
+            # After a failure or an interruption, still commit the records that have been read. The
+            # last batch counts only if none of it waits in the pipe. After a broken pipe nothing
+            # is committed, because it is unknown how much of the output was read.
             if not isinstance(error, BrokenPipeError):
                 with suppress(AquiferError):
                     await commits.note(printed_positions if printer.is_read else {})

@@ -142,14 +142,15 @@ async def cost(
     assumptions = Assumptions(consumers=consumers, zones=zones, brokers=brokers)
     costs = estimate_costs(extents, prices, assumptions, only=topics or None)
     trash = await read_trash_costs(session, prices, only=topics or None)
+    trash_rows = None
+    if trash is not None:
+        trash_rows = [asdict(row) | {"store_cost": _rounded(row.store_cost)} for row in trash]
     document: Document = {
         "prices": asdict(prices),
         "total_cost": _rounded(costs.total_cost),
         "all_diskless_cost": _rounded(costs.all_diskless_cost),
         "topics": [_document(topic) for topic in costs.topics],
-        "trash": None
-        if trash is None
-        else [asdict(row) | {"store_cost": _rounded(row.store_cost)} for row in trash],
+        "trash": trash_rows,
         "assumptions": list(costs.assumed),
         "notices": list(costs.notices),
         "advice": _advice(costs),
@@ -170,14 +171,16 @@ def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> Rende
         for topic in costs.topics
     ]
     tables = [table("Measured: stored now", _MEASURED, measured)]
-    if pending := [
-        backlog._asdict() | {"topic": _name(topic)}
-        for topic in costs.topics
-        if (backlog := topic.extents.pending) and any(backlog)
-    ]:
+    pending = []
+    for topic in costs.topics:
+        backlog = topic.extents.pending
+        if backlog and any(backlog):  # A backlog of only zeros gets no row.
+            pending.append(backlog._asdict() | {"topic": _name(topic)})
+    if pending:
         tables.append(table("Measured: awaiting merging and compaction", _PENDING, pending))
     texts = [*costs.notices, *costs.omissions]
-    if rows := [_row(_name(topic), topic.estimate) for topic in costs.topics if topic.estimate]:
+    rows = [_row(_name(topic), topic.estimate) for topic in costs.topics if topic.estimate]
+    if rows:
         total = [_total(rows, costs)] if len(rows) > 1 and costs.total_cost is not None else []
         tables += [
             table("Estimated: requests and traffic a month", _ESTIMATED, rows),
@@ -191,8 +194,9 @@ def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> Rende
 def _advice(costs: Costs) -> list[str]:
     """Returns advice on freeing disks, for the few most expensive topics that it applies to.
 
-    It applies to a tiered topic that pays for both disks and bucket, and to a topic that would be
-    cheaper tiered. `costs.topics` has the most expensive topic first.
+    The candidates are the topics that would be cheaper tiered, and the tiered topics. A tiered
+    topic has an `advice` only if it keeps all records on disk too, and so pays for them twice.
+    `costs.topics` has the most expensive topic first.
     """
     texts = []
     for costed in costs.topics:
@@ -287,7 +291,12 @@ def _row(name: str, estimate: Estimate) -> Document:
 
 
 def _total(rows: Sequence[Document], costs: Costs) -> Document:
-    """Returns the row of totals. A topic that cannot have a kind adds its current cost to that column."""
+    """Returns the last row of the cost table, with the total of each column.
+
+    A topic may have no cost in a column, as a compacted topic has none under IF TIERED. Its current
+    cost is added to that column instead. The diskless total is not a sum of rows, because diskless
+    topics share WAL files.
+    """
     name = "(all)" if len(rows) == len(costs.topics) else f"({len(rows)} of {len(costs.topics)})"
     return {"topic": name, "diskless": costs.all_diskless_cost} | {
         key: sum(row["total_cost"] if row[key] is None else row[key] for row in rows)

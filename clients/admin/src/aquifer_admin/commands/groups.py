@@ -175,8 +175,13 @@ async def reset_group(
     }
     if not at_most_one(targets):
         raise typer.BadParameter(f"give one of {', '.join(targets)}")
-    end = EARLIEST if to_earliest else LATEST if to_latest else None
-    timestamp_ms = end if to_time is None else max(0, moment_ms(to_time))
+    timestamp_ms: int | None = None
+    if to_time is not None:
+        timestamp_ms = max(0, moment_ms(to_time))  # A negative value would be a special timestamp.
+    elif to_earliest:
+        timestamp_ms = EARLIEST
+    elif to_latest:
+        timestamp_ms = LATEST
     target = resets.Target(timestamp_ms=timestamp_ms, offset=to_offset, shift=shift_by)
     async with connect(session, admin_settings(session)) as cluster:
         group = await resets.group_to_reset(cluster, group_id, create)

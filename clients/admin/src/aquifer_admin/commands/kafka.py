@@ -82,13 +82,16 @@ async def segments(
     """Count the remote segments by the storage plugin that wrote them. A plugin is needed until its count is 0."""
     counts, notices = await count_by_plugin(session, topic)
     rows = list(map(asdict, counts))
-    totals: Document = {
-        key: None if any(row[key] is None for row in rows) else sum(row[key] for row in rows)
-        for key in _COUNTS
-    }
+    totals: Document = {}
+    for key in _COUNTS:
+        topic_counts = [row[key] for row in rows]
+        # None is an unknown count, which makes the total unknown too.
+        totals[key] = None if None in topic_counts else sum(topic_counts)
     other_count = totals["other_plugin_segments"]
     all_checked = not totals["unchecked_segments"]
-    columns = [column for column in _TOPIC if column.key != "unchecked_segments" or not all_checked]
+    columns = list(_TOPIC)
+    if all_checked:
+        columns = [column for column in columns if column.key != "unchecked_segments"]
     summary = (
         f"Aquifer has {counted(totals['aquifer_segments'], 'segment')},"
         f" and other plugins have {'an unknown number' if other_count is None else as_count(other_count)}."

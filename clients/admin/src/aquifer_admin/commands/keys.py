@@ -42,6 +42,7 @@ async def usage(
     with stages() as progress:
         key_usage = await read_key_usage(session, progress)
     rows = list(map(asdict, key_usage.references))
+    # `needs` returns None if nothing found needs the key, but some place could not be examined.
     needed = None if key is None else key_usage.needs(key)
     if key is not None and needed is False:
         # A misspelled id must not be reported as a key that nothing needs.

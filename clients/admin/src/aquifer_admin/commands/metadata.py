@@ -207,6 +207,7 @@ async def confirm(
     """
     if gives_up_late_files and (topic or not write):
         raise typer.BadParameter("--give-up-late-files needs --apply, and is about all topics")
+    # `expiration.confirm` calls `ask` before it lets retention delete records.
     ask = None if yes else partial(confirm_loss, yes=False)
     if gives_up_late_files:
         confirm_loss("The records that only late WAL files have are deleted for good.", yes=yes)
@@ -251,22 +252,11 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
     totals = Counter(str(segment.action) for segments in planned.values() for segment in segments)
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
     damage = [{"error": damage} for damage in journal.damage] if journal else []
-    journaled = journal.partitions if journal else ()
-    journal_rows = [
-        asdict(partition)
-        | {
-            name: list(map(offsets_text, getattr(partition, name)))
-            for name in ("gaps", "overtaken", "overwriting")
-        }
-        for partition in journaled
-    ]
+    journal_rows = _journal_rows(outcome)
     reach = [asdict(row) | {"gaps": list(map(offsets_text, row.gaps))} for row in outcome.reach]
-    unused = [
-        _unused_row(key, segment)
-        for key, segments in planned.items()
-        for segment in segments
-        if segment.is_lacking or segment.stored.missing_keys or segment.action is Action.LATE
-    ]
+    unused = _unused_rows(outcome)
+    # A stale batch is in a WAL file, but was probably never committed. The rebuild has either left
+    # it out (`stale_files`), or appended it after records that were written later (`overtaken`).
     stale = [log for log in journal_rows if log["stale_files"]]
     overtaken = [log for log in journal_rows if log["overtaken"]]
     failed = not outcome.is_complete
@@ -275,6 +265,13 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         {"topic": name, "topic_id": topic_id, "ownership": str(ownership)}
         for name, topic_id, ownership in outcome.plan.other_topics
     ]
+    journal_document = None
+    if journal:
+        journal_document = {
+            "generation": journal.generation,
+            "partitions": journal_rows,
+            "damage": journal.damage,
+        }
     document: Document = {
         "ok": not failed,
         "applied": applied,
@@ -287,12 +284,7 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         "unused_segments": unused,
         "other_topics": others,
         "cluster": cluster,
-        "journal": journal
-        and {
-            "generation": journal.generation,
-            "partitions": journal_rows,
-            "damage": journal.damage,
-        },
+        "journal": journal_document,
         "findings": finding_documents(findings),
     }
     title = "Rebuilt segments" if applied else "Segments to rebuild; --apply writes them"
@@ -318,6 +310,29 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         _next_step(restore, applied=applied),
     )
     return Report(document=document, body=body, exit_code=int(failed))
+
+
+def _journal_rows(outcome: procedure.Outcome) -> list[Document]:
+    """Returns a row for each partition of the rebuilt journal, with its offset ranges as text."""
+    rows = []
+    for partition in outcome.journal.partitions if outcome.journal else ():
+        row = asdict(partition)
+        for name in ("gaps", "overtaken", "overwriting"):
+            row[name] = list(map(offsets_text, getattr(partition, name)))
+        rows.append(row)
+    return rows
+
+
+def _unused_rows(outcome: procedure.Outcome) -> list[Document]:
+    """Returns a row for each stored segment that is unreadable, lacks objects or came too late."""
+    rows: list[Document] = []
+    for key, segments in outcome.segments.items():
+        rows += (
+            _unused_row(key, segment)
+            for segment in segments
+            if segment.is_lacking or segment.stored.missing_keys or segment.action is Action.LATE
+        )
+    return rows
 
 
 def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
@@ -368,6 +383,14 @@ def _cluster_row(restore: ClusterRestore) -> Document:
 def _unused_row(key: PartitionKey, segment: PlannedSegment) -> Document:
     """Returns the row of a stored segment that the rebuild cannot use, with the cause."""
     missing = list(segment.stored.missing_keys)
+    if missing:
+        cause = f"missing or of another size: {', '.join(missing)}"
+    elif segment.action is Action.LATE:
+        cause = (
+            "it has arrived after its offsets were given to other records, and stays in the store"
+        )
+    else:
+        cause = "it could return a key that compaction has erased"
     topic, _, partition = key
     return {
         "topic": topic,
@@ -376,11 +399,7 @@ def _unused_row(key: PartitionKey, segment: PlannedSegment) -> Document:
         "offsets": offsets_text(segment.offsets),
         "action": str(segment.action),
         "missing_keys": missing,
-        "cause": f"missing or of another size: {', '.join(missing)}"
-        if missing
-        else "it has arrived after its offsets were given to other records, and stays in the store"
-        if segment.action is Action.LATE
-        else "it could return a key that compaction has erased",
+        "cause": cause,
     }
 
 

@@ -210,11 +210,11 @@ def _move_report(verb: str, counts: Mapping[TopicIdPartition, int], *, written: 
 
     `verb` is `import` or `export`, and `counts` has the number of segments in each partition.
     """
-    rows = [
-        _row(PartitionKey(tip.topic, str(tip.topic_id), tip.partition), ())
-        | {str(Action.ADD): count}
-        for tip, count in sorted(counts.items())
-    ]
+    rows = []
+    for where, count in sorted(counts.items()):
+        key = PartitionKey(where.topic, str(where.topic_id), where.partition)
+        # Every segment counts as added, and the other actions' columns are 0.
+        rows.append(_row(key, ()) | {str(Action.ADD): count})
     report = _report(verb, rows, written=written, refused={})
     remedy = USE_TOPIC if verb == "export" else USE_POSTGRESQL
     step = f"{'Now' if written else 'Afterwards'} {remedy}, then restart the brokers and managers."

@@ -152,10 +152,9 @@ async def describe(
     row = _row(await view.tiering_state(where), view.kafka_cluster_id)
     columns, title = list(_DESCRIBED), "Tasks"
     if view.kafka_cluster_id is not None:
-        columns, title = (
-            [column for column in _OF_KAFKA if row[column.key] is not None],
-            "Failing tasks",
-        )
+        # For Apache Kafka, only the reported fields and the failing tasks are known.
+        columns = [column for column in _OF_KAFKA if row[column.key] is not None]
+        title = "Failing tasks"
     body = stacked(
         details("Partition", columns, row),
         *([table("Paused", pauses.PAUSE_COLUMNS, row["pauses"])] if row["pauses"] else []),

@@ -90,12 +90,12 @@ def _report(topic: str, partition: int | None, switched: Switched) -> Report:
     """Reports a pause or resumption: the partitions' states, and the managers that were not reached."""
     rows = [
         {
-            "topic": partition.name[0],
-            "partition": partition.name[1],
-            "paused": partition.state.paused,
-            "manager": partition.manager,
+            "topic": managed.state.topic_id_partition.topic,
+            "partition": managed.state.topic_id_partition.partition,
+            "paused": managed.state.paused,
+            "manager": managed.manager,
         }
-        for partition in switched.partitions
+        for managed in switched.partitions
     ]
     unreached = [
         {"manager": address, "error_reason": error.reason.value, "error": error.message}

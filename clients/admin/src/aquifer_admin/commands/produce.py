@@ -124,7 +124,8 @@ async def produce(
             # This raises if the topic or the partition does not exist.
             (await cluster.topic(topic)).partitions(None if partition is None else [partition])
             configs = await cluster.topic_configs(topic, "max.message.bytes", "cleanup.policy")
-        if "compact" in configs.get("cleanup.policy", "") and (key, key_separator) == (None, None):
+        has_keys = key is not None or key_separator is not None
+        if "compact" in configs.get("cleanup.policy", "") and not has_keys:
             raise InvalidRequestError(
                 f"topic {topic!r} is compacted, so its records need keys; add --key-separator or --key"
             )
@@ -176,11 +177,15 @@ async def _produce(source: _Input, layout: LineFormat, sender: Sender) -> int:
     with progress_by_bytes() as progress, _input_errors(source.name):
         if is_terminal:
             progress.stop()
-        for is_checking_pass in (True, False) if source.size_bytes is not None else (False,):
+        is_regular_file = source.size_bytes is not None
+        passes = (True, False) if is_regular_file else (False,)
+        for is_checking_pass in passes:
             bar = progress.add_task(
                 "checking" if is_checking_pass else "producing", total=source.size_bytes
             )
-            parser, read_bytes, data = LineParser(layout, sender.max_bytes), 0, None
+            parser = LineParser(layout, sender.max_bytes)
+            read_bytes, data = 0, None
+            # The empty read at the end is parsed too, which ends a last line without a newline.
             while data != b"":
                 data = await source.read(sender.check)
                 for line in parser.feed(data):
@@ -189,10 +194,11 @@ async def _produce(source: _Input, layout: LineFormat, sender: Sender) -> int:
                 read_bytes += len(data)
                 progress.update(bar, completed=read_bytes)
             if is_checking_pass:
+                # Go back to where this pass began, which need not be 0 for standard input.
                 os.lseek(source.descriptor, -read_bytes, os.SEEK_CUR)
                 progress.remove_task(bar)
         await sender.drain()
-        sender.check()
+        sender.check()  # Raises if a record has failed.
     return parser.skipped
 
 

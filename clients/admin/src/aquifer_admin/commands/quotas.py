@@ -151,12 +151,13 @@ async def delete(
         to_delete = [
             quota for quota in entity_quotas if not wanted_keys or quota.key in wanted_keys
         ]
-        if (missing := wanted_keys.difference(quota.key for quota in to_delete)) or not to_delete:
+        missing = wanted_keys.difference(quota.key for quota in to_delete)
+        if missing or not to_delete:
             raise InvalidRequestError(
                 f"{shortened(_entity_text(entity))} has no {min(missing, default='quota')}, so nothing"
                 " was deleted; see `aquifer quotas list`"
             )
-        removals = dict.fromkeys(quota.key for quota in to_delete)
+        removals = dict.fromkeys(quota.key for quota in to_delete)  # None removes a quota.
         work = partial(alter_quotas, cluster, entity, removals, dry_run=False)
         return await delete_shown(
             work, "quota", _COLUMNS, _rows(to_delete), dry_run=dry_run, yes=yes
@@ -170,7 +171,7 @@ def _entity(*parts: tuple[Sequence[str] | None, bool]) -> Entity:
     """
     entity = {}
     for kind, (names, default) in zip(("user", "client-id", "ip"), parts, strict=True):
-        if names and (names[1:] or not names[0]):
+        if names and (len(names) > 1 or names[0] == ""):
             raise UsageError(f"give one --{kind}, which must not be empty")
         given_options = at_most_one({f"--{kind}": names or None, f"--default-{kind}": default})
         if given_options:
@@ -212,9 +213,8 @@ def _assignment(text: str) -> tuple[str, float]:
         raise UsageError("separate quotas with spaces")
     # A value that is no number stays 0, and is refused below.
     with suppress(ValueError):
-        value = (
-            bytes_per_second(value_text) if key in QUOTA_TYPES and value_text else float(value_text)
-        )
+        is_byte_rate = key in QUOTA_TYPES
+        value = bytes_per_second(value_text) if is_byte_rate and value_text else float(value_text)
     if not 0 < value < math.inf:
         raise UsageError(f"write {key}=VALUE, with a number above 0")
     return key, float(value)

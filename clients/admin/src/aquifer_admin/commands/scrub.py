@@ -135,12 +135,12 @@ def _report(
         {"partition": gap.partition, "offsets": offsets_text(gap.offsets)} for gap in found.accepted
     ]
     audit = found.audit or []
-    remedy = (
-        found.lost_remedy
-        or f"Restore the objects, or give up what cannot be healed with {accept_command(topic, partition, topic_id)}."
-        if found.has_loss_to_accept
-        else None
-    )
+    remedy = None
+    if found.has_loss_to_accept:
+        # `lost_remedy` is set if this command cannot accept the loss.
+        remedy = found.lost_remedy or (
+            f"Restore the objects, or give up what cannot be healed with {accept_command(topic, partition, topic_id)}."
+        )
     document = {
         "topic": topic,
         "heal": heal,
@@ -156,15 +156,15 @@ def _report(
         f"Findings in {topic}", _FINDING, rows, caption=_truncation_caption(found.truncated)
     )
     if found.wal is not None:
-        wal = [
-            asdict(damaged.damage)
-            | {"offsets": list(map(offsets_text, damaged.offsets or ())) or None}
-            for damaged in found.wal
-        ]
+        wal = []
+        for damaged in found.wal:
+            offsets = list(map(offsets_text, damaged.offsets or ()))
+            wal.append(asdict(damaged.damage) | {"offsets": offsets or None})
         document["wal_findings"] = wal
         body = stacked(body, table("Findings in WAL files", _WAL_FINDING, wal))
     if found.mirror is not None:
-        mirror = document["mirror_findings"] = list(map(asdict, found.mirror))
+        mirror = list(map(asdict, found.mirror))
+        document["mirror_findings"] = mirror
         if mirror:
             shown = table("Findings in the journal's mirror", _MIRROR_FINDING, mirror)
             body = stacked(body, shown, _MIRROR_REMEDY)

@@ -109,9 +109,9 @@ async def list_segments(
     """List a topic's remote segments in any state, now or at a past time (--at)."""
     sources = await find_sources(session, topic, partition, topic_id)
     rows = [_row(segment, sources) for segment in await sources.segments(session, at_ms)]
-    ids = sorted(
-        {row["topic_id"] for row in rows} or {str(where.topic_id) for where in sources.partitions}
-    )
+    # Several topics may have the name. If none has segments, the ids come from their partitions.
+    ids_with_segments = {row["topic_id"] for row in rows}
+    ids = sorted(ids_with_segments or {str(where.topic_id) for where in sources.partitions})
     only_id = ids[0] if len(ids) == 1 else None
     document = {"topic": topic, "topic_id": only_id, "topic_ids": ids, "segments": rows}
     columns = _SEGMENT if only_id else (TOPIC_ID, *_SEGMENT)
@@ -131,6 +131,7 @@ async def describe(
     manifest = await find_manifest(session, metadata)
     row = _row(metadata, sources)
     stored = None if manifest is None else documents.stored_segment(manifest)
+    # A finished segment without a manifest is damaged, unless another plugin wrote it.
     lacks_manifest = stored is None and metadata.state == FINISHED
     body = stacked(
         details("Segment", _DESCRIBED, row),
@@ -158,11 +159,12 @@ async def history(
     """Show every state change of a segment, even a deleted one."""
     if topic is not None and topic_id is None:
         sources = await find_sources(session, topic, partition)
+        # `unknown` has the ids of the topics whose segments the metadata service does not keep.
         is_metadata_elsewhere = all(
             str(where.topic_id) in sources.unknown for where in sources.partitions
         )
         if is_metadata_elsewhere:
-            sources.require_history()
+            sources.require_history()  # Raises an error that says why there is no history.
     where, events = await find_history(session, segment_id, topic, partition, topic_id)
     rows = [documents.segment_event(event) for event in events]
     document = {

@@ -134,11 +134,20 @@ app = typer.Typer()
 async def status(session: Session) -> Report:
     """Check every service and broker, and that every offset is accounted for; exit code 1 if a finding is an error."""
     health = await read_health(session)
+    document = await _document(health)
+    return Report(
+        document=document, body=_body(health, document), exit_code=int(not document["ok"])
+    )
+
+
+async def _document(health: Health) -> Document:
+    """Returns the JSON output. A part that does not apply, or could not be read, is None."""
+    # `errors` and `warnings` omit the findings that another field already shows, such as `down`.
     listed_findings = [
         finding for finding in health.findings if finding.code not in _IN_OTHER_FIELDS
     ]
     down = dict.fromkeys(finding.subject for finding in health.findings if finding.code in _DOWN)
-    # The JSON field `down` also has the services that another's outage keeps from serving.
+    # `down` also lists the services that cannot serve because something that they need is down.
     blocked_by_outage = [
         f"{row.role} at {row.address}"
         for row in health.services
@@ -149,7 +158,7 @@ async def status(session: Session) -> Report:
         asdict(row) | {"version": version_of("broker", f"broker {row.broker_id}")}
         for row in health.brokers or ()
     ]
-    document: Document = {
+    return {
         "ok": not any(finding.is_error for finding in health.findings),
         "down": [*down, *blocked_by_outage],
         "errors": [finding.text for finding in listed_findings if finding.is_error],
@@ -174,14 +183,20 @@ async def status(session: Session) -> Report:
         "read_replica": health.read_replica and _read_replica_document(health.read_replica),
         "trash": health.trash and asdict(health.trash),
     }
-    failure_verdict = (
-        f"Down: {', '.join(document['down'])}." if document["down"] else "There are errors."
-    )
-    verdict = "Everything is up." if document["ok"] else failure_verdict
+
+
+def _body(health: Health, document: Document) -> RenderableType:
+    """Renders the verdict, the findings and the tables. `document` is the JSON output."""
+    if document["ok"]:
+        verdict = "Everything is up."
+    elif document["down"]:
+        verdict = f"Down: {', '.join(document['down'])}."
+    else:
+        verdict = "There are errors."
     notices = filter(None, [*health.notices, health.trash.notice if health.trash else None])
     level = [f"The cluster level is {health.roster.level.text}."] if health.roster.level else []
     durability = [health.durability.text] if health.durability and health.has_nodes else []
-    body = stacked(
+    return stacked(
         verdict,
         *finding_lines(health.findings),
         *notices,
@@ -190,7 +205,6 @@ async def status(session: Session) -> Report:
         *durability,
         *level,
     )
-    return Report(document=document, body=body, exit_code=int(not document["ok"]))
 
 
 async def _cluster_document(view: ApacheView) -> Document:

@@ -117,8 +117,8 @@ async def list_topics(
 ) -> Report:
     """List all topics."""
     clusters = await read_clusters(session, logs=False)
-    # If there are broker nodes, unclaimed segments may be theirs, from a rebuild, so those are
-    # not listed as topics of Apache Kafka.
+    # The view with the id "" has segments that no cluster has claimed. It is left out if there are
+    # broker nodes, because a rebuild may have restored those segments for the broker nodes.
     has_nodes = has_broker_nodes(clusters.nodes.snapshot)
     views = (view for view in clusters.views if view.kafka_cluster_id != "" or not has_nodes)
     topics_with_views = [(topic, view) for view in views for topic in view.snapshot.topics]
@@ -136,6 +136,7 @@ async def list_topics(
         columns = [column for column in columns if column.key != "topic_id"]
         columns += _columns_in_use(_SIZES, rows)
         notices = extents.notices
+    # The table needs every column in every row, so a missing field becomes None.
     blank = dict.fromkeys(column.key for column in columns)
     body = table(
         "Topics", columns, [blank | row for row in rows], caption=" ".join(notices) or None
@@ -164,6 +165,7 @@ async def describe(
         row["implied_configs"] = implied
         columns.append(Column(key="implied_configs", header="IMPLIED", show=as_configs))
     size_columns = _columns_in_use(_SIZES, [row])
+    # Without its settings, a topic is known only from Apache Kafka's reports, which have no ISR.
     unknown_fields = {} if view.knows_settings(found) else {"isr": None}
     partitions = [
         documents.topic_partition(partition)
@@ -177,6 +179,7 @@ async def describe(
         table("Partitions", (*_PARTITION, *size_columns), partitions, caption=caption),
     )
     document = {"topic": {**row, "partitions": partitions}} | _notices(extents.notices)
+    # For a link's copy, a notice says why the topic refuses writes.
     linked = link_of(found.configs)
     notices = [f"The {linked.refusal(found.name)}."] if linked else []
     return with_notices(Report(document=document, body=body), notices)
@@ -242,6 +245,7 @@ async def create(
 ) -> Report:
     """Create a topic."""
     configs = dict(_pair("--config", text) for text in config or ())
+    # `_imply` adds a config, and raises if `--config` has given it another value.
     if tiered:
         configs[REMOTE_STORAGE_ENABLE] = "true"
     if diskless:
@@ -253,7 +257,9 @@ async def create(
         configs = _KIND_CONFIGS.get(kind, {}) | configs
         if topic_id is not None:
             raise typer.BadParameter("--kind contradicts --topic-id, whose topic keeps its kind")
-        if kind_of(configs) is not kind or is_coordinated(configs) != (kind is Kind.COORDINATED):
+        # The other options have overridden the kind's configs, and must not have changed the kind.
+        wants_coordinated = kind is Kind.COORDINATED
+        if kind_of(configs) is not kind or is_coordinated(configs) != wants_coordinated:
             raise typer.BadParameter(f"--kind {kind} contradicts another option; omit one")
     new = NewTopic(
         name=topic,
@@ -262,7 +268,9 @@ async def create(
         configs=configs,
     )
     creation = await create_topic(session, new, topic_id, validate_only=validate_only, kind=kind)
-    was_restored = topic_id is not None and not validate_only and not creation.result.reason
+    # A topic that reuses an id gets its old records back, so they are audited below.
+    has_failed = bool(creation.result.reason)
+    was_restored = topic_id is not None and not validate_only and not has_failed
     recovery_state = await session.metadata.describe_recovery() if was_restored else None
     report = _outcomes("Would be created" if validate_only else "Created", [creation.result])
     report = with_notices(
@@ -270,8 +278,8 @@ async def create(
     )
     if recovery_state is None or report.exit_code:
         return report
-    # The restored topic exists, so the audit fails the command only for lost records, not for a
-    # broker or a manager that has yet to start.
+    # The audit fails the command only if records are lost. A broker or a manager that has yet to
+    # start is no failure, because the topic has been created.
     return with_audit(report, await audit_returned_topic(session, topic, recovery_state))
 
 
@@ -319,11 +327,11 @@ async def _trash_notices(session: Session, created: TopicResult) -> list[str]:
     if created.topic is None or created.reason:
         return []
     if is_expiration_paused(created.topic):
-        return list(filter(None, [resume_notice(await session.metadata.snapshot(), created.topic)]))
+        notice = resume_notice(await session.metadata.snapshot(), created.topic)
+        return [notice] if notice else []
     with suppress(AquiferError):
-        if any(
-            page.topics for page in await session.metadata.list_trashed_topics(topic=created.name)
-        ):
+        pages = await session.metadata.list_trashed_topics(topic=created.name)
+        if any(page.topics for page in pages):
             command = f"aquifer trash restore {shell_arguments(created.name, options='--replace')}"
             return [f"The trash has an earlier topic of this name, which `{command}` brings back."]
     return []
@@ -378,11 +386,13 @@ async def alter(
     names = list(dict.fromkeys(topics))
     if topic_id is not None and len(names) > 1:
         raise typer.BadParameter("--topic-id names one topic; give only that one")
-    checks_for_loss = bool(changes) and not yes
-    loss_warnings = {
-        name: await change_text(session, name, changes) for name in names if checks_for_loss
-    }
-    confirm_loss(" ".join(filter(None, loss_warnings.values())) or None, yes=validate_only)
+    # For each topic, a warning about the records that the changes would delete at once, if any.
+    loss_warnings: dict[str, str | None] = {}
+    if changes and not yes:
+        loss_warnings = {name: await change_text(session, name, changes) for name in names}
+    joined_warnings = " ".join(filter(None, loss_warnings.values()))
+    # `--validate-only` deletes nothing, so it needs no confirmation.
+    confirm_loss(joined_warnings or None, yes=validate_only)
 
     async def alter_one(name: str) -> Report:
         done = await alter_topic(
@@ -426,13 +436,18 @@ def _alteration(
     title = "Would be extended" if validate_only else "Extended"
     parts = [] if alteration.extended is None else [_outcomes(title, [alteration.extended])]
     if alteration.configs is not None:
-        notices = [*alteration.notices, *([loss] if loss and validate_only else ())]
+        notices = list(alteration.notices)
+        if loss and validate_only:
+            notices.append(loss)
         parts.append(
             with_notices(_settings(topic, alteration.configs, alteration.omitted_configs), notices)
         )
+    # There are one or two parts. The first gives the exit code and the errors, because only the
+    # report of added partitions can have any.
+    first, last = parts[0], parts[-1]
     return replace(
-        parts[0],
-        document=parts[-1].document | parts[0].document,
+        first,
+        document=last.document | first.document,
         body=stacked(*(part.body for part in parts)),
     )
 

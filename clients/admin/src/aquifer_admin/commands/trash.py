@@ -122,18 +122,17 @@ async def restore(
     deleted = deleted_topic.choose_topic(trash, topic, topic_id)
     if deleted.restored_from:
         # This topic is the target of an unfinished `restore --as`, so that restore is continued.
-        name_by_id = {row.topic_id: row.topic for row in (await read_trash(session)).segments}
-        past_requests = await requests.list_requests(session.metadata, with_finished=True)
-        source_topic = (
-            name_by_id | {request.topic_id: request.topic for request in past_requests}
-        ).get(deleted.restored_from, topic)
+        # `restored_from` is the id of the topic whose deleted records it was getting.
+        source_topic = (await _topic_names_by_id(session)).get(deleted.restored_from, topic)
         return await _restore_records(session, source_topic, deleted.restored_from, topic, [])
+    # Ask first if the topic would be copied to a broker that has no room for it, or a failed disk.
     confirm_loss(deleted_topic.crowding_text(snapshot, deleted), yes=yes)
     live_namesakes = [live for live in snapshot.topics if live.name == topic]
     if replace:
         for live in live_namesakes:
             confirm_loss((await loss_by_deletion(session, snapshot, live)).text, yes=yes)
-    # Consumers of another topic with this name would go on at their positions in that topic.
+    # Consumers may have read a newer topic with this name: a live one that is being replaced, or
+    # one that was deleted later. They would apply their positions in it to the restored topic.
     was_reused = any(other.deleted_ms > deleted.deleted_ms for other in trash.topics)
     must_check_groups = replace if live_namesakes else was_reused
     idle_groups = (
@@ -148,13 +147,22 @@ async def restore(
     return with_notices(report, [notice] if idle_groups else [])
 
 
+async def _topic_names_by_id(session: Session) -> dict[str, str]:
+    """Returns the names of the topics that have deleted records in the trash, or any request."""
+    names = {row.topic_id: row.topic for row in (await read_trash(session)).segments}
+    past_requests = await requests.list_requests(session.metadata, with_finished=True)
+    return names | {request.topic_id: request.topic for request in past_requests}
+
+
 @command(app, "empty")
 async def empty(
     session: Session, topic: AnyTopic = None, topic_id: TopicIdOption = None, yes: YesOption = False
 ) -> Report:
     """Erase deleted topics and segments now. That cannot be undone."""
     await session.metadata.snapshot()  # refuses a read replica
+    # Wait until running deletions have reached the trash. The result describes those that have not.
     stalled_deletions = await requests.await_arrivals(session.metadata, topic or "", topic_id)
+    # Erasures that an earlier run has left unfinished are followed together with the new ones.
     known_requests = await requests.list_requests(session.metadata, topic or "")
     unfinished = [
         entry
@@ -168,9 +176,8 @@ async def empty(
         for entry in to_erase.starts
     )
     is_listed = to_erase.topics or to_erase.segments
-    if (topic or topic_id) and not (
-        is_listed or has_kept_offsets or unfinished or stalled_deletions
-    ):
+    has_work = is_listed or has_kept_offsets or unfinished or stalled_deletions
+    if (topic or topic_id) and not has_work:
         named = filter(None, [topic and f"the name {topic!r}", topic_id and f"the id {topic_id}"])
         raise RemoteResourceNotFoundError(
             f"nothing of this cluster in the trash has {' and '.join(named)}, so nothing was "
@@ -190,18 +197,10 @@ async def empty(
     errors = [failure for each in finished for failure in each.failures]
     if stalled_deletions and not errors:
         errors.append(f"the erasure lacks {stalled_deletions}, and repeat")
-    texts = []
-    if segments:
-        texts.append(f"Erased {counted(segments, 'segment')} with {as_bytes(stored_bytes)}.")
-    if erased_topics:
-        count = counted(len(erased_topics), "deleted topic")
-        texts.append(f"Managers and brokers now erase the records of {count}.")
     # A row without segments stands for deleted records inside a segment that a topic still has.
-    if in_place := sum(row.offsets for row in to_erase.segments if not row.segments):
-        texts.append(
-            f"{counted(in_place, 'deleted record')} in segments that topics still have can no longer be restored."
-            " They leave the bucket when those segments are rewritten or deleted."
-        )
+    in_place = sum(row.offsets for row in to_erase.segments if not row.segments)
+    texts = _erasure_texts(segments, stored_bytes, len(erased_topics), in_place)
+    # If anything was erased, warn if the store itself keeps deleted objects.
     store_keeps_text = await kept_by_store(session) if texts else None
     if restored := set(to_erase.topics).difference(erased_topics):
         errors.append(
@@ -224,6 +223,25 @@ async def empty(
         exit_code=int(bool(errors)),
         errors=errors,
     )
+
+
+def _erasure_texts(segments: int, stored_bytes: int, topic_count: int, in_place: int) -> list[str]:
+    """Returns a sentence for each kind of thing that was erased.
+
+    `in_place` counts the deleted records inside segments that topics still have.
+    """
+    texts = []
+    if segments:
+        texts.append(f"Erased {counted(segments, 'segment')} with {as_bytes(stored_bytes)}.")
+    if topic_count:
+        count = counted(topic_count, "deleted topic")
+        texts.append(f"Managers and brokers now erase the records of {count}.")
+    if in_place:
+        texts.append(
+            f"{counted(in_place, 'deleted record')} in segments that topics still have can no longer be restored."
+            " They leave the bucket when those segments are rewritten or deleted."
+        )
+    return texts
 
 
 def _tables(trash: Trash, *, by_partition: bool) -> RenderableType:
@@ -302,6 +320,8 @@ async def _restore_records(
     for gap in request.restore.gaps:
         rows[gap.partition]["gaps"].append(offsets_text(range(gap.start_offset, gap.end_offset)))
     errors = [f"not restored: {failure}" for failure in failures[:_MAX_FAILURES]]
+    if not rows and not errors:
+        errors = ["nothing was restored; see `aquifer trash list`"]
     report = Report(
         document={
             "topic": new_name,
@@ -311,8 +331,8 @@ async def _restore_records(
             "failures": failures,
         },
         body=table(f"Restored as {new_name}", _RESTORED, list(rows.values())),
-        exit_code=int(bool(errors) or not rows),
-        errors=errors or ([] if rows else ["nothing was restored; see `aquifer trash list`"]),
+        exit_code=int(bool(errors)),
+        errors=errors,
     )
     if not rows:
         return report

@@ -77,22 +77,23 @@ async def why(
             advance(1)
             return explanations
 
-        rows = [row for rows in await in_parallel(map(explain, partitions)) for row in rows]
-    explanations = list(
-        map(asdict, map(as_diskless, rows) if diskless_mode(found.configs) else rows)
-    )
+        rows_by_partition = await in_parallel(map(explain, partitions))
+    rows = [row for partition_rows in rows_by_partition for row in partition_rows]
+    if diskless_mode(found.configs):
+        rows = list(map(as_diskless, rows))
+    explanations = list(map(asdict, rows))
     document: Document = {"topic": topic, "explanations": explanations}
     body = table(f"Explanations for {topic}", _EXPLANATION, explanations)
     advice = list(filter(None, [await view.advice(found)]))
-    if view.kafka_cluster_id is not None:
+    if view.kafka_cluster_id is not None:  # Apache Kafka has no conversions and no WAL files.
         notices = [*advice, *clusters.apache.failure_notices, *clusters.unconfirmed_notices]
         return with_notices(Report(document=document, body=body), notices)
     body = stacked(body, *advice)
     if conversion := await read_conversion(session.metadata, found):
-        steps = conversion.pending
+        # A step whose partition is None concerns the whole topic.
         pending = [
             asdict(step)
-            for step in steps
+            for step in conversion.pending
             if partition is None or step.partition in (None, partition)
         ]
         document["conversion"] = asdict(conversion) | {"pending": pending}

@@ -181,7 +181,8 @@ class TopicExtents:
         """
         if self.kind not in (Kind.LEADER_BASED, Kind.COORDINATED):
             return None
-        total = Pending(*map(sum, zip(*(part.pending for part in self.partitions), strict=True)))
+        values_by_field = zip(*(part.pending for part in self.partitions), strict=True)
+        total = Pending(*map(sum, values_by_field))
         if self.retention.is_compacted:
             return total._replace(unmerged_segments=0)
         return total._replace(uncompacted_bytes=0)
@@ -241,11 +242,13 @@ async def read_extents(
     replica_brokers = {
         replica for info in topics for part in info.partitions for replica in part.replicas
     }
-    # Any live broker may cache a coordinated partition.
+    # Every live broker is asked, because any may cache a coordinated partition. A broker that is
+    # down is included only if it has replicas, so that a notice says that it is not counted.
     brokers_to_ask = [
         broker for broker in snapshot.brokers if broker.alive or broker.broker_id in replica_brokers
     ]
     brokers_to_ask = brokers_to_ask if topics and ask_brokers else []
+    # The brokers are asked in the background, while the metadata service is read.
     usage_calls = asyncio.gather(
         *(read_broker_usage(session, broker, topic or "") for broker in brokers_to_ask)
     )
@@ -277,19 +280,23 @@ def combine(
 ) -> Extents:
     """Joins remote segment totals and the brokers' usage into the extents of each topic.
 
-    The result has the broker nodes' `topics`, every topic of Apache Kafka that has replicas, and
-    every other topic that has segments. Such a topic counts as Kafka's, unless the broker nodes
-    have it. `defaults` are the broker nodes' parsed defaults of topic configs.
+    The result has three sorts of topic: the given `topics` of the broker nodes, the topics of
+    Apache Kafka that have replicas, and the topics of which only remote segments are known. The
+    last sort counts as Apache Kafka's. `defaults` are the broker nodes' parsed defaults of topic
+    configs.
     """
+    # Topic id -> partition number -> the totals of its remote segments.
     segments: defaultdict[str, dict[int, RemoteUsage]] = defaultdict(dict)
     for row in remote:
         where = row.partition
         segments[where.topic_id][where.partition] = row
+    # (Topic id, partition number) -> broker id -> the usage of that broker's log.
     logs: defaultdict[tuple[str, int], dict[int, LogUsage]] = defaultdict(dict)
     for broker in brokers:
         for key, log in broker.logs.items():
             logs[key][broker.broker_id] = log
     nodes, extents = clusters.nodes, []
+    # The segment totals come from PostgreSQL, so they are unknown if the metadata is in a topic.
     knows_segments = not uses_metadata_topic(nodes.snapshot)
     for topic in topics:
         topic_id, retention = str(topic.topic_id), retention_of(topic.configs, defaults)
@@ -298,17 +305,14 @@ def combine(
         extents.append(_topic(nodes, topic, retention, remote_usage, usage))
     for view in clusters.of_kafka:
         for kafka_topic in view.topics.values():
-            if any(info.replicas for info in kafka_topic.info.partitions):
-                retention = kafka_topic.settings or Retention(
-                    {REMOTE_STORAGE_ENABLE: kafka_topic.is_tiered}
-                )
-                usage = list(map(view.log_usage, partitions_of(kafka_topic.info)))
-                remote_usage = (
-                    None
-                    if view.why_segments_unknown(kafka_topic.info)
-                    else segments[kafka_topic.topic_id]
-                )
-                extents.append(_topic(view, kafka_topic.info, retention, remote_usage, usage))
+            if not any(info.replicas for info in kafka_topic.info.partitions):
+                continue  # Only its segments are known, so it is added below.
+            default_retention = Retention({REMOTE_STORAGE_ENABLE: kafka_topic.is_tiered})
+            retention = kafka_topic.settings or default_retention
+            usage = list(map(view.log_usage, partitions_of(kafka_topic.info)))
+            are_segments_unknown = view.why_segments_unknown(kafka_topic.info)
+            remote_usage = None if are_segments_unknown else segments[kafka_topic.topic_id]
+            extents.append(_topic(view, kafka_topic.info, retention, remote_usage, usage))
     known_ids = {str(topic.topic_id) for topic in nodes.snapshot.topics}
     known_ids |= {topic.topic_id for topic in extents}
     extents += [
@@ -321,12 +325,14 @@ def combine(
         for broker in brokers
         if broker.problem
     ] + clusters.notices
+    if topics and not knows_segments:
+        notices.append(METADATA_TOPIC_NOTICE)
     return Extents(
         topics=sorted(extents, key=lambda topic: (topic.name, topic.topic_id)),
         clusters=clusters,
         wal_limits=[broker.wal_limits for broker in brokers if broker.wal_limits is not None],
         traffic={broker.broker_id: broker.traffic for broker in brokers if broker.traffic},
-        notices=notices if knows_segments or not topics else [*notices, METADATA_TOPIC_NOTICE],
+        notices=notices,
         is_complete=not (clusters.apache.problem or any(broker.problem for broker in brokers)),
     )
 
@@ -388,39 +394,40 @@ def _partition(
     """
     log = logs.get(leader) or max(logs.values(), key=lambda log: log.log_end_offset, default=None)
     bucket = remote and Extent(remote.start_offset, remote.end_offset, remote.size_bytes)
-    start, end, retained_bytes = bucket or _EMPTY
-    disk, wal, untiered_bytes = None, None if has_wal else _EMPTY, 0
+    # These values hold if no broker has reported a log. None means unknown.
+    start, end, tiered_bytes = bucket or _EMPTY
+    disk = None
+    wal = None if has_wal else _EMPTY
+    untiered_bytes = 0
     if log is not None:
-        untiered_bytes = _untiered_bytes(log, end)
+        untiered_bytes = _untiered_bytes(log, tiered_end=end)
         start, end = log.log_start_offset, log.log_end_offset
-        disk_bytes = sum([log.disk_bytes for log in logs.values()])
+        disk_bytes = sum([replica.disk_bytes for replica in logs.values()])
         disk = Extent(log.local_log_start_offset, end, disk_bytes)
-        wal_usage = log.wal
-        wal = (
-            Extent(wal_usage.start_offset, wal_usage.end_offset, wal_usage.size_bytes)
-            if has_wal
-            else _EMPTY
-        )
+        if has_wal:
+            wal_usage = log.wal
+            wal = Extent(wal_usage.start_offset, wal_usage.end_offset, wal_usage.size_bytes)
         if remote is None:
             # The size of the tiered records is estimated from the local bytes per record.
             tiered_end = log.highest_remote_offset + 1
             bucket = Extent(start, tiered_end, None) if tiered_end > start else None
-            records = max(1, end - log.growth.start_offset)
-            retained_bytes = max(0, tiered_end - start) * log.growth.size_bytes // records
+            local_records = max(1, end - log.growth.start_offset)
+            tiered_records = max(0, tiered_end - start)
+            tiered_bytes = tiered_records * log.growth.size_bytes // local_records
     return PartitionExtents(
-        number,
-        None if leader < 0 else leader,
-        start,
-        end,
-        bucket,
-        wal,
-        disk,
-        None if remote is None else remote.segments,
-        (retained_bytes or 0) + untiered_bytes,
-        untiered_bytes,
-        _growth(remote, log, end, untiered_bytes),
-        log,
-        Pending._make(getattr(remote or _NO_SEGMENTS, name) for name in Pending._fields),
+        partition=number,
+        leader=None if leader < 0 else leader,
+        start_offset=start,
+        end_offset=end,
+        bucket=bucket,
+        wal=wal,
+        disk=disk,
+        segments=None if remote is None else remote.segments,
+        retained_bytes=(tiered_bytes or 0) + untiered_bytes,
+        untiered_bytes=untiered_bytes,
+        growth=_growth(remote, log, end, untiered_bytes),
+        log=log,
+        pending=Pending._make(getattr(remote or _NO_SEGMENTS, name) for name in Pending._fields),
     )
 
 
@@ -442,11 +449,13 @@ def _growth(
 ) -> Growth | None:
     """Returns what a partition has gained since its oldest known timestamp; None if none is known.
 
-    It measures from the end of the first remote segment, whose timestamp is that of its newest
-    record, or from the start of the local log, whichever reaches further back.
+    Two points have a known time: the start of the local log, and the end of the first remote
+    segment, since a segment's timestamp is that of its newest record. The growth is measured from
+    the point with the lower offset.
     """
     local = log.growth if log is not None and log.HasField("growth") else None
     if remote and remote.segments and (not local or remote.first_end_offset < local.start_offset):
+        # Everything after the first segment: the other segments, and what is not tiered yet.
         size_bytes = remote.size_bytes - remote.first_size_bytes + untiered_bytes
         records = max(0, end_offset - remote.first_end_offset)
         return Growth(remote.first_timestamp_ms, records, size_bytes)

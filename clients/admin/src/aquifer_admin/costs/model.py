@@ -211,23 +211,14 @@ def estimate_costs(
         kind: [load for load in loads if load.topic.kind is kind] for kind in _DISKLESS
     }
     writers = {kind: cluster.writers(kind, loads_by_mode) for kind in _DISKLESS}
+    # The WAL uploads above are shared by all topics. From here on, only the wanted topics count.
     loads = [load for load in loads if only is None or load.topic.name in only]
     estimates = [(load, cluster.estimate(load, writers)) for load in loads]
     estimates.sort(key=lambda pair: -pair[1].current.total_cost)
-    # For the total with every eligible topic diskless: the classic ones would share WAL files with
-    # those that already are.
-    would_convert = [
-        load for load, priced in estimates if priced.diskless and load.topic.kind not in _DISKLESS
-    ]
-    shared_writers = writers[Kind.COORDINATED].joined_by(would_convert)
-    all_diskless = (
-        cluster.bill(load, Kind.COORDINATED, {Kind.COORDINATED: shared_writers})
-        if priced.diskless and load.topic.kind is not Kind.LEADER_BASED
-        else priced.current
-        for load, priced in estimates
-    )
+    all_diskless = _all_diskless_bills(cluster, estimates, writers[Kind.COORDINATED])
 
     def total(bills: Iterable[Bill]) -> float | None:
+        """Sums the bills. A sum of 0 would mislead if a topic has no estimate, so it is None."""
         amount = sum(bill.total_cost for bill in bills)
         return None if omitted and not amount else amount
 
@@ -243,6 +234,27 @@ def estimate_costs(
         total_cost=total(estimate.current for _, estimate in estimates),
         all_diskless_cost=total(all_diskless),
     )
+
+
+def _all_diskless_bills(
+    cluster: _Cluster, estimates: Sequence[tuple[_Load, Estimate]], coordinated: _WalWriters
+) -> list[Bill]:
+    """Returns each topic's bill if all topics that can become coordinated did so together.
+
+    The converted topics would share the WAL files of the topics that are `coordinated` today. A
+    leader-based topic, or a topic that cannot be diskless, keeps its current bill.
+    """
+    would_convert = [
+        load for load, priced in estimates if priced.diskless and load.topic.kind not in _DISKLESS
+    ]
+    writers = {Kind.COORDINATED: coordinated.joined_by(would_convert)}
+    bills = []
+    for load, priced in estimates:
+        if priced.diskless and load.topic.kind is not Kind.LEADER_BASED:
+            bills.append(cluster.bill(load, Kind.COORDINATED, writers))
+        else:
+            bills.append(priced.current)
+    return bills
 
 
 class _WalWriters:
@@ -308,24 +320,27 @@ class _WalWriters:
             bytes_per_s += load.rate.bytes_per_s
             batches_per_s += load.rate.batches_per_s
         measured_per_s = 0 if load.topic.is_apache_kafka else self._measured_per_s
-        # Brokers upload at their configured pace, but at most one file per batch, and more often
-        # if the files would be full.
-        timed_files = min(
-            batches_per_s, max(load.brokers * self._limits.puts_per_second, measured_per_s)
-        )
-        files = max(timed_files, bytes_per_s / self._limits.file_bytes)
-        max_mirror_puts_per_shard = (
-            max(_AWAITED_PUTS_PER_S, files / self._shards)
-            if self._awaits_mirror
-            else _MIRROR_PUTS_PER_S
-        )
-        mirror = (
-            min(files, max_mirror_puts_per_shard) * self._shards
-            if self._kind is Kind.COORDINATED
-            else 0
-        )
+        # Brokers upload at their configured or measured pace, but every file needs a batch. They
+        # upload more often than that if the files would be full.
+        pace_per_s = max(load.brokers * self._limits.puts_per_second, measured_per_s)
+        timed_files_per_s = min(batches_per_s, pace_per_s)
+        files_per_s = max(timed_files_per_s, bytes_per_s / self._limits.file_bytes)
         share = load.rate.bytes_per_s / bytes_per_s
-        return files * share, mirror * share
+        return files_per_s * share, self._mirror_puts_per_s(files_per_s) * share
+
+    def _mirror_puts_per_s(self, files_per_s: float) -> float:
+        """Returns the PUTs per second with which all shards copy their journals to the bucket.
+
+        A shard makes at most one PUT for each WAL file, and normally at most one a second. If each
+        commit waits for the mirror, a shard instead uploads back to back, and all shards together
+        make at least one PUT for each WAL file.
+        """
+        if self._kind is not Kind.COORDINATED:
+            return 0
+        max_per_shard = _MIRROR_PUTS_PER_S
+        if self._awaits_mirror:
+            max_per_shard = max(_AWAITED_PUTS_PER_S, files_per_s / self._shards)
+        return min(files_per_s, max_per_shard) * self._shards
 
 
 class _Brokers(NamedTuple):
@@ -359,11 +374,16 @@ class _Cluster:
         self._by_cluster = {view: _Brokers.of(view.snapshot.brokers) for view in views}
         self._storage_zones = extents.storage_zones
         self._awaits_mirror = extents.awaits_mirror
+        # Apache Kafka cluster -> broker id -> the zone whose storage replicas the broker prefers.
         self._preferred_zones: dict[ClusterView | None, Mapping[int, str]] = {
             view: view.preferred_zones for view in extents.clusters.of_kafka
         }
+        # Caches the results of `_storage_shares`, by cluster and number of zones.
         self._crossing_shares: dict[tuple[ClusterView | None, int], dict[int, float]] = {}
-        self.limits = reported = next(iter(extents.wal_limits), DEFAULT_WAL_LIMITS)
+        # The first broker's WAL settings stand for those of all brokers.
+        reported = next(iter(extents.wal_limits), DEFAULT_WAL_LIMITS)
+        self.limits = reported
+        # The measured WAL uploads per second of all brokers together.
         self._puts_per_s = wal_puts_per_s(extents.traffic.values())
         self._has_free_requests = reported.puts_per_second >= FREE_PUTS_PER_S
         if self._has_free_requests:
@@ -382,9 +402,10 @@ class _Cluster:
         written_modes = [
             mode for mode, loads in sharing.items() if any(load.rate.bytes_per_s for load in loads)
         ]
-        uses_measured_rate = kind in written_modes and not (
-            self._has_free_requests or self._assumptions.brokers
-        )
+        # The measured rate does not apply if another setup is priced than the one that runs: a
+        # store that bills its requests in place of a free one, or an assumed number of brokers.
+        prices_other_setup = self._has_free_requests or bool(self._assumptions.brokers)
+        uses_measured_rate = kind in written_modes and not prices_other_setup
         measured_per_s = self._puts_per_s / len(written_modes) if uses_measured_rate else 0
         return _WalWriters(
             self.limits, kind, sharing[kind], measured_per_s, awaits_mirror=self._awaits_mirror
@@ -399,6 +420,8 @@ class _Cluster:
         if (topic.cluster, zones) not in self._crossing_shares:
             self._crossing_shares[topic.cluster, zones] = self._storage_shares(topic.cluster, zones)
         share_by_broker = self._crossing_shares[topic.cluster, zones]
+        # A share is the part of a broker's storage traffic that crosses zones. Only the topic's
+        # leaders copy its segments, whereas any broker may upload its WAL files.
         leader_shares = [
             share_by_broker[part.leader]
             for part in topic.partitions
@@ -446,31 +469,10 @@ class _Cluster:
             " new (--consumers). Clients of diskless topics stay in their zone; others do not."
         ]
         texts += self._assumed_of_zones(loads)
-        if writer_count := max(
-            (load.brokers for load in loads if load.topic.kind in _DISKLESS), default=0
-        ):
-            puts_per_s = self.limits.puts_per_second
-            cost = self._prices.of_requests(puts=puts_per_s * MONTH_S, gets=0)
-            texts.append(
-                f"Diskless writes are spread over {writer_count} broker(s), counting each worker of a "
-                f"unit (--brokers). Each uploads up to {puts_per_s:g} partly filled WAL files a "
-                f"second, for {cost:,.2f} {self._prices.currency} a month."
-            )
-            if self._has_free_requests:
-                cost = self._prices.of_requests(puts=self._puts_per_s * MONTH_S, gets=0)
-                texts.append(
-                    "That is the rate for a store that bills requests. These brokers are set up "
-                    f"for free ones, and upload {self._puts_per_s:,.1f} files a second now, which "
-                    f"would cost {cost:,.2f} {self._prices.currency} a month."
-                )
-            elif self._puts_per_s > writer_count * puts_per_s and not self._assumptions.brokers:
-                texts.append(
-                    f"In the last minutes they uploaded {self._puts_per_s:,.1f} files a second in "
-                    "all, so that rate is used."
-                )
+        texts += self._assumed_of_uploads(loads)
         if without_settings := [load.topic for load in loads if not load.topic.has_settings]:
-            is_assumed = any(topic.layout is None for topic in without_settings)
-            replicas = f"{_USUAL_REPLICAS} replicas" if is_assumed else "replicas"
+            has_unknown_replicas = any(topic.layout is None for topic in without_settings)
+            replicas = f"{_USUAL_REPLICAS} replicas" if has_unknown_replicas else "replicas"
             texts.append(
                 f"Without --bootstrap, Apache Kafka's settings are not visible. Its topics are taken to have {replicas}"
                 f" in {zones or _USUAL_REPLICAS} zone(s) and local.retention.ms=1h. Their retention.ms is"
@@ -483,9 +485,38 @@ class _Cluster:
                 f"Topics with less than an hour of records ({_listed(names)}) are priced at their current rate."
             )
         averaged = (load.rate for load in loads if not load.rate.is_measured)
-        if any((rate.window_ms or RELIABLE_WINDOW_MS) < RELIABLE_WINDOW_MS for rate in averaged):
+        if any(rate.window_ms and rate.window_ms < RELIABLE_WINDOW_MS for rate in averaged):
             texts.append(
                 "Some write rates rest on less than an hour, because older records are deleted."
+            )
+        return texts
+
+    def _assumed_of_uploads(self, loads: Sequence[_Load]) -> list[str]:
+        """Says at which rate WAL uploads are priced. Returns nothing if no topic is diskless."""
+        writer_count = max(
+            (load.brokers for load in loads if load.topic.kind in _DISKLESS), default=0
+        )
+        if not writer_count:
+            return []
+        puts_per_s = self.limits.puts_per_second  # Each broker's configured rate.
+        measured_per_s = self._puts_per_s  # The actual rate of all brokers together.
+        cost = self._prices.of_requests(puts=puts_per_s * MONTH_S, gets=0)
+        texts = [
+            f"Diskless writes are spread over {writer_count} broker(s), counting each worker of a "
+            f"unit (--brokers). Each uploads up to {puts_per_s:g} partly filled WAL files a "
+            f"second, for {cost:,.2f} {self._prices.currency} a month."
+        ]
+        if self._has_free_requests:
+            cost = self._prices.of_requests(puts=measured_per_s * MONTH_S, gets=0)
+            texts.append(
+                "That is the rate for a store that bills requests. These brokers are set up "
+                f"for free ones, and upload {measured_per_s:,.1f} files a second now, which "
+                f"would cost {cost:,.2f} {self._prices.currency} a month."
+            )
+        elif measured_per_s > writer_count * puts_per_s and not self._assumptions.brokers:
+            texts.append(
+                f"In the last minutes they uploaded {measured_per_s:,.1f} files a second in "
+                "all, so that rate is used."
             )
         return texts
 
@@ -510,10 +541,10 @@ class _Cluster:
     def _storage_shares(self, cluster: ClusterView | None, zones: int) -> dict[int, float]:
         """Returns the share of each live broker's storage traffic that crosses zones, by broker id.
 
-        The single key `_ANY_BROKER` stands for all brokers if they need not or cannot be told
-        apart.
+        If the result does not depend on the broker, it has only the key `_ANY_BROKER`.
         """
         if self._storage_zones is None or self._assumptions.zones is not None:
+            # Storage was not asked, or `--zones` assumes that every zone has its own storage.
             return {_ANY_BROKER: 0}
         shares = {}
         brokers = cluster.snapshot.brokers if cluster else ()
@@ -528,13 +559,18 @@ class _Cluster:
                     preferred=preferred,
                     zones=zones,
                 )
+        # If no live broker is known, a broker and its storage are taken to be in random zones.
         return shares or {_ANY_BROKER: 1 - 1 / zones}
 
     def _placement(self, topic: TopicExtents, zones: int) -> tuple[float, float]:
         """Returns a partition's average number of replicas, and of followers outside the leader's zone.
 
-        A coordinated topic has no replicas, so its alternatives get the usual number. Replicas are
-        taken to be spread evenly over the `zones` unless their actual racks are to be used.
+        A coordinated topic has no replicas, so it gets the usual number for its bills as another
+        kind. So does a topic whose replicas are unknown.
+
+        The brokers' actual racks are used, unless `--zones` was given or the topic's settings are
+        unknown. In those cases the replicas are taken to be spread evenly: with 3 replicas in 2
+        zones, the leader's zone has ceil(3 / 2) = 2 of them, and 1 follower is outside it.
         """
         brokers, layout = self._brokers(topic), topic.layout
         if layout is None or topic.kind is Kind.COORDINATED:
@@ -560,15 +596,18 @@ class _Cluster:
         """
         segment = self._segment(load, kind)
         disk_bytes, store_bytes = map(round, _stored(load, kind, segment))
+        # The chance that two machines are in different zones.
         other_zone_share = 1 - 1 / load.zones
         if kind in _DISKLESS:
             wal_files, mirror_puts = writers[kind].share_of(load)
             puts = wal_files + mirror_puts + _segment_puts_per_s(load.rate, segment)
-            gets = wal_files * load.zones
+            gets = wal_files * load.zones  # Each zone reads each WAL file once.
+            # A leader-based topic sends placeholders to its followers in other zones. A
+            # coordinated topic sends them to every other zone, of which there are zones - 1.
             crossings = (
                 load.crossings if kind is Kind.LEADER_BASED else other_zone_share * load.zones
             )
-            # Each batch's placeholder is sent for its commit, and then to the other zones.
+            # Before that, each placeholder is sent for its commit, which may also cross zones.
             traffic = load.rate.batches_per_s * _PLACEHOLDER_BYTES * (crossings + other_zone_share)
             # A record is uploaded in a WAL file, read in each other zone, and copied in a segment.
             traffic += load.rate.bytes_per_s * (load.zones * load.wal_share + load.copy_share)
@@ -576,8 +615,11 @@ class _Cluster:
             is_copied = kind is Kind.TIERED and load.tiered_settings.is_copied
             puts = _segment_puts_per_s(load.rate, segment) if is_copied else 0
             clients = 1 + self._assumptions.consumers  # the producer and the consumers
-            gets, traffic = 0, load.rate.bytes_per_s * (load.crossings + clients * other_zone_share)
-            traffic += load.rate.bytes_per_s * load.copy_share if is_copied else 0
+            gets = 0
+            # A record goes to each follower, and clients may be in another zone than the leader.
+            traffic = load.rate.bytes_per_s * (load.crossings + clients * other_zone_share)
+            if is_copied:
+                traffic += load.rate.bytes_per_s * load.copy_share
         prices = self._prices
         return Bill(
             disk_bytes=disk_bytes,
@@ -615,9 +657,9 @@ def _settings(topic: TopicExtents, rate: WriteRate) -> Retention:
     elif not topic.has_settings:
         has_expired = any(partition.start_offset for partition in topic.partitions)
         min_retention_ms = 0 if has_expired else topic.retention["retention.ms"]
+        average_segment_bytes = (topic.remote_bytes or 0) // (topic.remote_segments or 1)
         overrides = {
-            "segment.bytes": (topic.remote_bytes or 0) // (topic.remote_segments or 1)
-            or topic.retention["segment.bytes"],
+            "segment.bytes": average_segment_bytes or topic.retention["segment.bytes"],
             "retention.ms": max(rate.window_ms or 0, min_retention_ms),
             "local.retention.ms": ADVISED_LOCAL_MS,
         }
@@ -627,8 +669,9 @@ def _settings(topic: TopicExtents, rate: WriteRate) -> Retention:
 def _stored(load: _Load, kind: Kind, segment: Limit) -> tuple[float, float]:
     """Returns the bytes on disks and in the store that a load will reach as a topic of `kind`.
 
-    `segment` is the limit at which segments roll. The topic's current kind is projected like the
-    others, and not measured. A compacted topic keeps today's size.
+    `segment` is the limit at which segments roll. A diskless topic's disks hold only a cache of one
+    segment for each partition. The sizes are projected from the write rate even for the topic's
+    current kind, except that a compacted topic keeps today's size.
     """
     rate, total = load.rate, load.settings.total
     if load.settings.is_compacted:
@@ -642,7 +685,7 @@ def _stored(load: _Load, kind: Kind, segment: Limit) -> tuple[float, float]:
         return projected_bytes(rate, segment), projected_bytes(rate, total)
     disk = projected_bytes(rate, load.tiered_settings.local, segment) * load.replicas
     if not load.tiered_settings.is_copied:
-        return disk, load.topic.remote_bytes or 0
+        return disk, load.topic.remote_bytes or 0  # Copying is off, so the bucket does not grow.
     return disk, projected_bytes(rate, total)
 
 
@@ -683,11 +726,11 @@ def _segment_puts_per_s(rate: WriteRate, segment: Limit) -> float:
     if not rate.bytes_per_s:
         return 0
     written_partitions = sum(partition.bytes_per_s > 0 for partition in rate.partitions)
+    # Each written partition rolls once per `segment.age_ms`, but a segment needs at least a batch.
     rolls_by_age_per_s = min(written_partitions * 1000 / segment.age_ms, rate.batches_per_s)
     segments_per_s = max(rate.bytes_per_s / segment.size_bytes, rolls_by_age_per_s)
     size_bytes = rate.bytes_per_s / segments_per_s
-    return segments_per_s * (
-        _SMALL_COPY_PUTS
-        if size_bytes <= 2 * _PART_BYTES
-        else _MULTIPART_COPY_PUTS + size_bytes / _PART_BYTES
-    )
+    if size_bytes <= 2 * _PART_BYTES:
+        return segments_per_s * _SMALL_COPY_PUTS
+    # A larger segment is a multipart upload, with one more PUT for each part.
+    return segments_per_s * (_MULTIPART_COPY_PUTS + size_bytes / _PART_BYTES)

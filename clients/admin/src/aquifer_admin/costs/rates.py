@@ -74,18 +74,22 @@ def write_rate(
 ) -> WriteRate | NoEstimate:
     """Returns a topic's average write rate since its oldest records, or the reason for having none.
 
-    An empty topic has the rate 0. Any other needs a partition whose records reach back far enough;
-    failing that, the `measured` rate is used. Younger partitions are averaged over the shortest
-    acceptable window.
+    An empty topic has the rate 0. Otherwise at least one partition's records must reach back far
+    enough, normally an hour. If no partition's do, the `measured` rate is used.
+
+    A younger partition is averaged over the required time too. For example, 10 minutes of records
+    count as the writes of an hour.
     """
     if topic.why_segments_unknown:
         return NoEstimate.SEGMENTS_UNKNOWN
     if topic.disk_bytes is None and not topic.remote_bytes:
         return NoEstimate.NOT_REPORTED
-    partitions, batches_per_s, longest_ms = [], 0.0, 0
+    partitions, batches_per_s = [], 0.0
+    longest_ms = 0  # Stays 0 unless some partition's records reach back far enough.
     for partition in topic.partitions:
         bytes_per_s, growth = 0.0, partition.growth
-        # Without a broker's report, a single segment does not show that nothing followed it.
+        # A growth of 0 bytes counts only if a broker has reported the log. Without a report, it
+        # only means that the bucket has a single segment, and brokers may have later records.
         if growth and (growth.size_bytes or partition.log):
             age_ms, needed_ms = now_ms - growth.since_ms, _needed_ms(partition)
             if age_ms >= needed_ms:
@@ -118,11 +122,14 @@ def wal_puts_per_s(brokers: Iterable[RecentTraffic]) -> float:
         if not traffic.periods:
             continue
         *ended, current = traffic.periods
+        # The window ends where the current period starts. It is shorter than five minutes if the
+        # broker has not been counting for that long, but counts as at least one period.
         since_ms = max(traffic.since_ms, current.start_ms - _PUTS_WINDOW_MS)
+        window_ms = max(traffic.period_ms, current.start_ms - since_ms)
         puts = sum(
             period.wal_puts for period in ended if period.start_ms + traffic.period_ms > since_ms
         )
-        total += 1000 * puts / max(traffic.period_ms, current.start_ms - since_ms)
+        total += 1000 * puts / window_ms
     return total
 
 
@@ -150,5 +157,8 @@ def _needed_ms(partition: PartitionExtents) -> int:
     That is normally an hour. It is a minute once retention has deleted the oldest known records,
     because waiting would then not lengthen the window.
     """
-    known_extent = partition.disk if partition.segments is None and partition.disk else partition
-    return _SHORTEST_WINDOW_MS if known_extent.start_offset else RELIABLE_WINDOW_MS
+    first_known_offset = partition.start_offset
+    if partition.segments is None and partition.disk:
+        # The remote segments are unknown, so only the records on disk give a window.
+        first_known_offset = partition.disk.start_offset
+    return _SHORTEST_WINDOW_MS if first_known_offset else RELIABLE_WINDOW_MS

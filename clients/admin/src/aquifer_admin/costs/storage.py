@@ -23,11 +23,13 @@ def projected_bytes(rate: WriteRate, limit: Limit, segment: Limit | None = None)
     total = 0.0
     for bytes_per_s, retained_bytes in rate.partitions:
         if bytes_per_s:
-            kept = _filled(bytes_per_s, limit) + (
-                _filled(bytes_per_s, segment) / 2 if segment else 0
-            )
-            total += min(kept, retained_bytes + bytes_per_s * HORIZON_S)
+            full_bytes = _filled(bytes_per_s, limit)
+            if segment:
+                full_bytes += _filled(bytes_per_s, segment) / 2
+            total += min(full_bytes, retained_bytes + bytes_per_s * HORIZON_S)
         elif limit.age_ms > (rate.window_ms or 0):
+            # The partition is idle. Its records are taken to be as old as the window over which
+            # the rate was averaged, so a shorter retention would keep none of them.
             total += min(retained_bytes, limit.size_bytes)
     return total
 

@@ -15,8 +15,16 @@ def crossing_share(storage_zones: Sequence[str], *, rack: str, preferred: str, z
             broker uses all replicas equally.
         zones: the number of zones.
     """
-    used = [preferred] if preferred and preferred in storage_zones else storage_zones or [""]
-    return sum(zone != rack if zone and rack else 1 - 1 / zones for zone in used) / len(used)
+    used_zones = storage_zones or [""]  # Without any known replica, the storage's zone is unknown.
+    if preferred and preferred in storage_zones:
+        used_zones = [preferred]
+
+    def chance_of_crossing(zone: str) -> float:
+        if not zone or not rack:
+            return 1 - 1 / zones
+        return 0 if zone == rack else 1
+
+    return sum(map(chance_of_crossing, used_zones)) / len(used_zones)
 
 
 def assumed_of_storage(storage_zones: Sequence[str]) -> str:

@@ -58,8 +58,9 @@ class Authority:
             InvalidConfigurationError: a file would not work on a host.
             ValueError: a file is not text.
         """
+        # `kept_text` reads a file, after creating it with the given function if it is missing.
         ca = kept_text(folder / CA_KEY, certificates.create_ca)
-        if not certificates.is_issued_by(ca, ca):
+        if not certificates.is_issued_by(ca, ca):  # The CA is self-signed.
             raise InvalidConfigurationError(
                 f"{folder / CA_KEY} does not hold the key and certificate of a CA that this "
                 "command has written; restore it"
@@ -68,6 +69,8 @@ class Authority:
             raise InvalidConfigurationError(
                 f"the CA in {folder / CA_KEY} has expired; start a new folder"
             )
+        # File name -> the function that makes its text. The identities file is made from the token
+        # files, so it must come after them.
         makers = {
             CA: lambda: certificates.without_key(ca),
             **dict.fromkeys(TOKENS.values(), lambda: f"{new_secret()}\n"),

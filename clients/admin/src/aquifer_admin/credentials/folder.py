@@ -85,8 +85,9 @@ def write_folders(
             Hosts.parse({}).changed(added, removed)
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         with _locked(folder):
-            known, known_path = _read_record(folder)
-            hosts, path = known.changed(added, removed), path or known_path
+            recorded_hosts, recorded_path = _read_record(folder)
+            hosts = recorded_hosts.changed(added, removed)
+            path = path or recorded_path
             files = HostFiles(authority=Authority.open(folder), hosts=hosts, path=path)
             lists = {part: [host.address() for host in hosts.by_part[part]] for part in Part}
             _update(folder / _RECORD, json.dumps({"path": str(path), **lists}, indent=2) + "\n")
@@ -135,7 +136,8 @@ def _read_record(folder: Path) -> tuple[Hosts, PurePosixPath]:
     record = folder / _RECORD
     names = {entry.name for entry in folder.iterdir()}
     if _RECORD not in names:
-        # An interrupted first run leaves the first few of its files, and perhaps half of the next.
+        # The folder must be empty, or be from an interrupted first run. A run creates `FILES` in
+        # order, each through a temporary `NAME.new`, so it leaves only the first few of them.
         found = names - {f"{name}.new" for name in (*FILES, _RECORD)}
         if found != set(FILES[: len(found)]):
             raise InvalidConfigurationError(
@@ -149,6 +151,7 @@ def _read_record(folder: Path) -> tuple[Hosts, PurePosixPath]:
         )
     try:
         saved = parse_edited_json(record.read_bytes())
+        # Each part's hosts are parsed like an option with a comma-separated list.
         lists = {part: [",".join(saved[part])] if saved[part] != [] else [] for part in Part}
         return Hosts.parse(lists), parse_path(saved["path"])
     except NotUtf8Error as error:
@@ -178,11 +181,15 @@ def _write_host(
     # Any other file of this command belongs to a part that was removed from the host.
     for name in HOST_FILES - texts.keys():
         (folder / name).unlink(missing_ok=True)
+    changed = []
+    for name, text in texts.items():
+        if _update(folder / name, text):  # Writes the file, unless it has this text already.
+            changed.append(name)
     return HostFolder(
         host=machine.name,
         folder=folder,
         parts=tuple(parts),
-        changed=tuple(name for name, text in texts.items() if _update(folder / name, text)),
+        changed=tuple(changed),
         expires=min(certificates.expiry(texts[pem_file(part)]) for part in parts),
     )
 

@@ -162,7 +162,8 @@ class HostFiles:
         if self.hosts.by_part[Part.BROKER]:
             variables["COMMAND_CONFIG"] = str(self.path / _LOGIN) if role is Role.OPERATOR else ""
         elif self.hosts.by_part[Part.KAFKA]:
-            # Without a file, the command would expect the services' CA from Apache Kafka too.
+            # This file selects plaintext. Without it, the command would connect to Apache Kafka
+            # with TLS, and expect a certificate from the services' CA.
             variables["COMMAND_CONFIG"] = str(self.path / _NO_LOGIN)
             variables["BOOTSTRAP"] = self.hosts.endpoints(Part.KAFKA)
         token = self.path / TOKENS[role]

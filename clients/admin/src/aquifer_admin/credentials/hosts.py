@@ -76,11 +76,16 @@ class Host:
         Raises:
             UsageError: the text has another form. The message names the command's `option`.
         """
+        port: str | None
         match = _WITH_PORT.fullmatch(text)
-        name, port = (match[1] or match[2] or "", match[3]) if match else (text, None)
-        name = _normalized(name)
+        if match:
+            bracketed_name, plain_name, port = match.groups()
+            name = _normalized(bracketed_name or plain_name or "")
+        else:  # Such as an IPv6 address without brackets, which cannot have a port.
+            name, port = _normalized(text), None
         # A port is accepted only for a part that listens, which is one with a default port.
-        if not name or (port and not (default_port and 0 < int(port) <= _MAX_PORT)):
+        is_port_valid = not port or (bool(default_port) and 0 < int(port) <= _MAX_PORT)
+        if not name or not is_port_valid:
             ports = "optionally with a port, as in host:7100 or [2001:db8::1]:7100"
             raise UsageError(
                 f"invalid host {quotable(text)!r}; {option} takes the DNS name (in ASCII) or IP"

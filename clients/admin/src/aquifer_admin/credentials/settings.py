@@ -58,14 +58,17 @@ def service_variables(name: str, tls: TlsPaths, identities: PurePath) -> dict[st
     `name` is `storage`, `metadata`, `manager` or `coordinator`. The service uses the same
     certificate as a server and as a client of other services.
     """
-    pair = {"CERTIFICATE_FILE": str(tls.pem), "KEY_FILE": str(tls.pem)}
-    own = prefixed("GRPC__TLS__", pair | {"CLIENT_CA_FILE": str(tls.ca)})
-    own["GRPC__AUTH__IDENTITIES_FILE"] = str(identities)
+    key_pair = {"CERTIFICATE_FILE": str(tls.pem), "KEY_FILE": str(tls.pem)}
+    variables = prefixed("GRPC__TLS__", key_pair | {"CLIENT_CA_FILE": str(tls.ca)})
+    variables["GRPC__AUTH__IDENTITIES_FILE"] = str(identities)
+    # Each of the service's clients of other processes has its own group of variables.
     for group in _CLIENT_GROUPS.get(name, ()):
-        own |= prefixed(f"{group}__TLS__", pair | {"CA_FILE": str(tls.ca)})
+        variables |= prefixed(f"{group}__TLS__", key_pair | {"CA_FILE": str(tls.ca)})
     if name == "manager":
-        own["STORAGE__PROPERTIES"] = own["METADATA__PROPERTIES"] = json.dumps(tls.properties())
-    return own
+        # A manager calls storage and metadata through plugins, which take their settings as JSON.
+        properties = json.dumps(tls.properties())
+        variables["STORAGE__PROPERTIES"] = variables["METADATA__PROPERTIES"] = properties
+    return variables
 
 
 def command_variables(tls: TlsPaths, token: PurePath) -> dict[str, str]:

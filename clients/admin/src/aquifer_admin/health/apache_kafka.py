@@ -16,7 +16,7 @@ from aquifer_core.text.escaping import shell_arguments, shell_word
 from aquifer_rpc import kafka_reports as reports
 
 from aquifer_admin.apache.managers import METADATA_MANAGER, OUR_METADATA_MANAGER
-from aquifer_admin.apache.model import Apache, ApacheCluster, ApacheLog
+from aquifer_admin.apache.model import Apache, ApacheCluster, ApacheLog, ApacheTopic
 from aquifer_admin.apache.reader import read_apache
 from aquifer_admin.cluster.lookup import has_broker_nodes
 from aquifer_admin.health.audit import Audit
@@ -52,6 +52,7 @@ def apache_findings(apache: Apache, nodes: Snapshot) -> Iterator[Finding]:
         yield from fault_findings(cluster)
         yield from _topic_findings(cluster)
         if cluster.is_asked:
+            # The ISR is known only for the topics that Kafka has described, which have settings.
             described = tuple(topic.info for topic in cluster.topics if topic.settings is not None)
             yield from replica_findings(unhealthy_partitions(Snapshot(version=0, topics=described)))
         elif cluster.reports and not apache.problem:
@@ -84,16 +85,20 @@ async def audit_apache(
         for page in pages
         for row in page.partitions
     }
-    holes = {key: _holes(*audited, list(runs.get(key, ()))) for key, audited in logs.items()}
+    # The ranges of offsets that no segment has, by topic id and partition.
+    holes = {
+        key: _holes(is_asked, log, list(runs.get(key, ()))) for key, (is_asked, log) in logs.items()
+    }
     if any(holes.values()) and apache.asked:
         # Retention may have advanced a log start since it was read, so the starts are read again.
-        for key, (_, log) in _audited(await read_apache(session, nodes, topic)).items():
+        reread_logs = _audited(await read_apache(session, nodes, topic))
+        for key, (_, log) in reread_logs.items():
             if log.offsets and holes.get(key):
                 holes[key] = without(holes[key], [range(log.offsets.log_start_offset)])
     findings = [
-        reports.gap_finding(logs[key][1].where.topic, key[1], ranges_text(found))
-        for key, found in holes.items()
-        if found
+        reports.gap_finding(log.where.topic, log.where.partition, ranges_text(holes[key]))
+        for key, (_, log) in logs.items()
+        if holes[key]
     ]
     findings += await early_deletion_findings(session.metadata, apache)
     return Audit(findings=findings, partitions=len(logs), age_ms=0)
@@ -102,7 +107,9 @@ async def audit_apache(
 def _audited(apache: Apache) -> dict[tuple[str, int], tuple[bool, ApacheLog]]:
     """Returns the tiered logs that can be audited, by topic id and partition.
 
-    Each comes with whether Kafka was asked about it. Otherwise its offsets are from a report.
+    A log can be audited if its offsets are known, and the metadata service keeps its segments. Each
+    value is (is_asked, log). If `is_asked` is false, Kafka was not asked about the topic, and the
+    log's offsets are from the plugin's last report.
     """
     return {
         (topic.topic_id, log.where.partition): (topic.settings is not None, log)
@@ -125,7 +132,8 @@ def _holes(is_asked: bool, log: ApacheLog, runs: Sequence[int]) -> list[range]:
     segments = list(map(range, starts, ends, strict=True))
     start, end = log.offsets.log_start_offset, log.offsets.local_log_start_offset
     if not is_asked:
-        # A report may be older than an expiration. The plugin itself finds a gap at the log start.
+        # The oldest segments may have expired since the report, so the offsets before the first
+        # segment are not checked here. The plugin itself reports a real gap at the log start.
         start = max(start, min(starts, default=end))
     reported_gaps = reports.reported_gaps(log.reported) if log.reported else []
     return merged([*without([range(start, end)], segments), *reported_gaps])
@@ -138,13 +146,16 @@ def _broker_findings(cluster: ApacheCluster) -> Iterator[Finding]:
     yield from unsafe.values()
     for broker in cluster.brokers:
         name = reports.broker_name(cluster.cluster_id, broker.broker_id)
-        reported = by_id.get(broker.broker_id)
-        if reported and reports.is_reporting(reported):
+        reported = by_id.get(broker.broker_id)  # Its last report, which may be old.
+        is_reporting = reported is not None and reports.is_reporting(reported)
+        if reported and is_reporting:
             yield from reports.plugin_findings(reported)
         if broker.alive:
-            if broker.broker_id not in unsafe and not (reported and reports.is_reporting(reported)):
+            # A broker with unsafe settings already has a finding.
+            if not is_reporting and broker.broker_id not in unsafe:
                 yield _silence(cluster, broker.broker_id, has_reported=reported is not None)
-        elif reported and not reports.is_reporting(reported):
+        elif reported and not is_reporting:
+            # Unless Kafka was asked, only the missing reports suggest that the broker is down.
             yield reports.silence_finding(reported, may_run=not cluster.is_asked)
         else:
             yield FindingCode.BROKER_DOWN.found(
@@ -157,8 +168,9 @@ def _broker_findings(cluster: ApacheCluster) -> Iterator[Finding]:
 def _silence(cluster: ApacheCluster, broker_id: int, *, has_reported: bool) -> Finding:
     """Returns the finding for a broker that runs, but does not report to the metadata service.
 
-    It is only a warning if the broker has never reported, unless the broker has tiered replicas and
-    its configs are unknown, because its tiering might then be off.
+    The finding is an error if the broker has reported before. It is also an error if the broker has
+    tiered replicas and its configs are unknown, while other brokers use Aquifer's metadata manager.
+    Its tiering might then be off, which loses records. Otherwise the finding is a warning.
     """
     name = reports.broker_name(cluster.cluster_id, broker_id)
     manager = cluster.configs.get(broker_id, {}).get(METADATA_MANAGER, OUR_METADATA_MANAGER)
@@ -202,26 +214,33 @@ def _topic_findings(cluster: ApacheCluster) -> Iterator[Finding]:
         )
     for topic in cluster.topics:
         if topic.is_left:
-            options = f"--topic-id={shell_word(topic.topic_id)} --heal --bootstrap HOST:PORT"
-            cause = (
-                f"Apache Kafka cluster {cluster.cluster_id} no longer tiers topic {topic.name}, "
-                "but it still has segments"
-            )
-            remedy_prefix = ""
-            if topic.is_restored:
-                cause = (
-                    f"topic {topic.name} was restored from the trash for read replicas, and its "
-                    "segments never expire"
-                )
-                remedy_prefix = "once they are read, "
-                if any(each.name == topic.name and not each.is_left for each in cluster.topics):
-                    cause = (
-                        f"read replicas serve Apache Kafka's topic {topic.name} in place of the "
-                        "one that was restored from the trash"
-                    )
-                    remedy_prefix = "to restore its segments again under another name, first "
-            yield FindingCode.SEGMENTS_LEFT.found(
-                topic.name,
-                cause,
-                f"{remedy_prefix}delete them with `aquifer scrub {shell_arguments(topic.name, options=options)}`",
-            )
+            yield _left_segments_finding(cluster, topic)
+
+
+def _left_segments_finding(cluster: ApacheCluster, topic: ApacheTopic) -> Finding:
+    """Returns the finding for a topic whose remote segments Kafka will never delete."""
+    if not topic.is_restored:
+        cause = (
+            f"Apache Kafka cluster {cluster.cluster_id} no longer tiers topic {topic.name}, "
+            "but it still has segments"
+        )
+        remedy_prefix = ""
+    elif any(other.name == topic.name and not other.is_left for other in cluster.topics):
+        # A live topic of the same name hides the restored one.
+        cause = (
+            f"read replicas serve Apache Kafka's topic {topic.name} in place of the "
+            "one that was restored from the trash"
+        )
+        remedy_prefix = "to restore its segments again under another name, first "
+    else:
+        cause = (
+            f"topic {topic.name} was restored from the trash for read replicas, and its "
+            "segments never expire"
+        )
+        remedy_prefix = "once they are read, "
+    options = f"--topic-id={shell_word(topic.topic_id)} --heal --bootstrap HOST:PORT"
+    return FindingCode.SEGMENTS_LEFT.found(
+        topic.name,
+        cause,
+        f"{remedy_prefix}delete them with `aquifer scrub {shell_arguments(topic.name, options=options)}`",
+    )

@@ -79,11 +79,14 @@ def audit_hidden(snapshot: Snapshot, only: TopicInfo | None = None) -> Audit:
     Gaps that an operator has accepted are left out. A topic gets a full audit once it is restored.
     """
     gaps, findings = list[Gap](), list[Finding]()
-    for topic in (e for e in snapshot.hidden_topics if e.topic_id == (only or e).topic_id):
-        lost = defaultdict(list)
-        for gap in (gap for gap in topic.gaps if not gap.accepted):
-            gaps.append(gap)
-            lost[gap.partition].append(gap.offsets)
+    for topic in snapshot.hidden_topics:
+        if only is not None and topic.topic_id != only.topic_id:
+            continue
+        lost = defaultdict(list)  # Partition number -> ranges of lost offsets.
+        for gap in topic.gaps:
+            if not gap.accepted:
+                gaps.append(gap)
+                lost[gap.partition].append(gap.offsets)
         for number, ranges in lost.items():
             findings += Unaccounted(ranges, ()).findings(topic.id_of(number), is_hidden=True)
     return Audit(findings=findings, gaps=gaps, misses_segments=True)
@@ -99,9 +102,9 @@ async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:
     pages = await peer.list_stored_offsets.within(_LISTING_S)(topic=topic)
     for partition in (stored for page in pages for stored in page.partitions):
         where = tip_from_pb(partition.topic_id_partition)
-        result = audit_offsets(
-            evidence_from_pb(partition, None, gaps.get((str(where.topic_id), where.partition), ()))
-        )
+        recorded_gaps = gaps.get((str(where.topic_id), where.partition), ())
+        # No broker is asked, so the evidence has None in place of the leader's offsets.
+        result = audit_offsets(evidence_from_pb(partition, None, recorded_gaps))
         is_coordinated = partition.HasField("released_offset")
         if is_coordinated:
             found += result.findings(where)

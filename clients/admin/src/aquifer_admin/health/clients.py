@@ -98,6 +98,8 @@ def _describe_waiting(producer: pb.ProducerBehind, broker_id: int) -> Finding:
 
     It gives the producer's rate, what the uploads cost, and how to avoid the wait.
     """
+    # The requests of one window share a WAL upload. `producer.puts_per_second`, in contrast, is the
+    # broker's limit on uploads.
     puts_per_s = producer.requests_per_second / max(1, producer.window_requests)
     cause = (
         f'producer "{producer.client_id}" ({producer.principal} at {producer.host}) waits for each write'
@@ -130,6 +132,8 @@ def _client_remedy(producer: pb.ProducerBehind) -> str:
         where = f'in the configuration of connector "{task["connector"]}".'
         if producer.client_setting == "max.request.size":
             return f"Raise producer.override.max.request.size {where}"
+        # The average request has `window_bytes / window_requests` bytes. If that is over half of
+        # the advised batch size, the advised size would not even double it, so no size is named.
         is_over_half_the_advised_size = (
             2 * producer.window_bytes > _CONNECTOR_BATCH_BYTES * producer.window_requests
         )

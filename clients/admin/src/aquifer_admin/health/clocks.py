@@ -33,8 +33,10 @@ def describe_skews(clocks: pb.DescribeClocksResponse, address: str) -> list[Find
     is_database_off = abs(database_skew_ms) > CLOCK_TOLERANCE_MS
     if is_database_off:
         findings.append(_skew_finding("PostgreSQL", database_skew_ms, f"metadata at {address}"))
-    # A process's skew is measured against the earlier of those two clocks.
-    reference = "the metadata service" if is_database_off and database_skew_ms > 0 else "PostgreSQL"
+    # The service measures the other processes' skews against the earlier of its own clock and
+    # PostgreSQL's. While those two agree, the findings name PostgreSQL.
+    is_database_ahead = is_database_off and database_skew_ms > 0
+    reference = "the metadata service" if is_database_ahead else "PostgreSQL"
     return findings + [
         _skew_finding(skew.process, skew.skew_ms, reference) for skew in clocks.skews
     ]

@@ -122,8 +122,8 @@ async def _check(watch: ServiceWatch, status: CoordinatorStatus, partitions: Cou
     if names := described.topics_without_log:
         cause = f"journal: the database has no log for partitions of {', '.join(names)}"
         status.findings.append(FindingCode.JOURNAL_DAMAGED.found("journal", cause, _REBUILD))
-    # The mirror is read before the heads. It follows them, so a later reading could be ahead of
-    # them, and make the database look outdated.
+    # A mirror that is ahead of a shard's head shows that the database is outdated. Both keep
+    # advancing, so the mirror must be read first, or a healthy database could look outdated.
     mirrored = None
     try:
         listing = _mirrored_sequences(session, described.cluster_id)
@@ -134,7 +134,8 @@ async def _check(watch: ServiceWatch, status: CoordinatorStatus, partitions: Cou
     status.shards = [
         _shard(shards, info, mirrored, partitions[info.shard]) for info in shards.shards
     ]
-    addresses = sorted({row.owner for row in status.shards if row.owner}.union(described.addresses))
+    owner_addresses = {row.owner for row in status.shards if row.owner}
+    addresses = sorted(owner_addresses.union(described.addresses))
     states = await in_parallel(probe(session.broker(address)) for address in addresses)
     status.coordinators = [
         _coordinator(address, state, error, status.shards)
@@ -189,7 +190,11 @@ def _coordinator(
 
 
 def _note(coordinators: int, shards: Sequence[ShardState]) -> str:
-    """Explains why some of the working `coordinators` take no load; empty if each can have a shard."""
+    """Explains why some coordinators take no load, if there are more of them than shards.
+
+    `coordinators` is the number of working coordinators. A cluster creates further shards only once
+    it has `SHARDING_COORDINATORS` coordinators, or a shard is busy.
+    """
     if not shards or coordinators <= len(shards):
         return ""
     if coordinators < SHARDING_COORDINATORS and all(row.load < BUSY_LOAD for row in shards):
@@ -244,6 +249,7 @@ def _lost_shard_findings(shards: Shards, mirrored: dict[int, int]) -> Iterator[F
     """
     heads = {info.shard: info.head.sequence for info in shards.shards}
     for shard in sorted(mirrored.keys() - heads.keys()):
+        # A round's sequence number contains its generation.
         if heads and generation_of(mirrored[shard]) >= generation_of(max(heads.values())):
             cause = f"journal: the database lacks shard {shard}, but the bucket has its round {mirrored[shard]}"
             yield FindingCode.DATABASE_OUTDATED.found(
@@ -275,7 +281,7 @@ def _shard_findings(shards: Shards, info: ShardInfo, row: ShardState) -> Iterato
     """Yields findings if a shard has no owner, is not served, is behind its mirror, or has a late checkpoint."""
     name = f"shard {info.shard}"
     if not row.owner:
-        stopped = "its partitions" if shards.shards[1:] else "coordinated topics"
+        stopped = "its partitions" if len(shards.shards) > 1 else "coordinated topics"
         cause = f"journal: no coordinator owns {name}, so {stopped} accept no records"
         yield FindingCode.COORDINATOR_DOWN.found(
             f"{name} without coordinator", cause, "start one, or see its log"
@@ -284,15 +290,15 @@ def _shard_findings(shards: Shards, info: ShardInfo, row: ShardState) -> Iterato
         yield FindingCode.SHARD_NOT_SERVED.found(
             name, f"coordinator at {info.address}: {info.problem}", ""
         )
+    # WAL epochs are numbered by their start time in milliseconds. The floor moves in steps of an
+    # epoch, which can be long, so a lag of up to the floor's distance from the epoch is normal.
+    max_floor_lag_ms = max(_STALLED_MS, shards.wal_epoch - shards.wal_floor)
     if (row.mirrored_sequence or 0) > row.head_sequence:
         cause = f"journal: {name} ends at round {row.head_sequence}, but the bucket has round {row.mirrored_sequence}"
         yield FindingCode.DATABASE_OUTDATED.found(
             name, cause, f"the database is out of date, {_REBUILD}"
         )
-    # The floor moves in steps of an epoch, which can be long.
-    elif row.owner and (row.floor_lag_ms or 0) > max(
-        _STALLED_MS, shards.wal_epoch - shards.wal_floor
-    ):
+    elif row.owner and (row.floor_lag_ms or 0) > max_floor_lag_ms:
         cause = f"the checkpoint of {name} is {as_duration(row.floor_lag_ms)} behind, so its WAL files accumulate"
         yield FindingCode.CHECKPOINT_BEHIND.found(name, cause, "see its coordinator's log")
 
@@ -310,6 +316,7 @@ def _shard(
         head_sequence=info.head.sequence,
         mirrored_sequence=None if mirrored is None else mirrored.get(info.shard, 0),
         checkpoint_sequence=info.checkpoint_sequence,
+        # How far the floor at the shard's checkpoint is behind the cluster's. Floors are times.
         floor_lag_ms=max(0, shards.wal_floor - info.floor) if info.floor >= 0 else None,
         partitions=partitions,
         load=round(info.load, 3),

@@ -33,7 +33,8 @@ async def check_database(
         AquiferError: no replica responds.
     """
     recovery = await session.metadata.describe_recovery()
-    states = list(filter(None, await in_parallel(map(_describe, session.metadata_replicas))))
+    answers = await in_parallel(map(_describe, session.metadata_replicas))
+    states = [state for state in answers if state]  # A replica that has failed gives None.
     outdated = partial(FindingCode.DATABASE_OUTDATED.found, "database")
     findings = [outdated(f"database: {state.error}", "") for state in states if state.error]
     if recovery.outdated and not findings:  # The replica that knows why may not have answered.
@@ -44,6 +45,7 @@ async def check_database(
         FindingCode.DATABASE_BLOCKED.found("database", f"database: {blockage}", "")
         for blockage in sorted({state.blockage for state in states if state.blockage})
     ]
+    # The ids of the brokers that a recovery waits for. `AWAITED_JOURNAL` stands for the journal.
     awaited = list(recovery.awaited_brokers)
     incomplete = partial(FindingCode.RECOVERY_INCOMPLETE.found, "recovery")
     if AWAITED_JOURNAL in awaited:
@@ -69,8 +71,8 @@ async def check_database(
         )
     for refusal in sorted({state.watch_refusal for state in states}):
         findings += refusal_findings(refusal)
-    is_enforced = any(ENFORCED_ACLS_FEATURE in broker.features for broker in snapshot.brokers)
-    if is_enforced and (await session.metadata.describe_access_control()).suspended:
+    enforces_acls = any(ENFORCED_ACLS_FEATURE in broker.features for broker in snapshot.brokers)
+    if enforces_acls and (await session.metadata.describe_access_control()).suspended:
         cause = (
             "ACLs and SCRAM users are suspended after a recovery, so only super users are served"
         )
@@ -84,13 +86,15 @@ async def check_database(
 async def lost_segment_findings(session: Session) -> list[Finding]:
     """Returns a finding if the database has no segments, but the bucket has some of Apache Kafka.
 
-    That means the database was lost or replaced, if the first stored segment was recorded by
-    another database. Apache Kafka has no cluster manifest that would reveal this.
+    This detects a database that was lost or replaced. Broker nodes detect that by their cluster
+    manifest, which Apache Kafka does not have. Only the first segment in the bucket is examined.
     """
     if not (await session.metadata.sample_segments()).segments:
         own_cluster_id = (await session.metadata.describe_owner()).cluster_id
         async with session.storage.list_stored_segments.within(_LISTING_S).open() as listing:
             first = await anext(listing, None)
+        # `external` marks a segment of Apache Kafka. Another cluster id means that another
+        # database has recorded the segment.
         if first is not None and first.external and first.cluster_id != own_cluster_id:
             cause = (
                 "database: it has no segments, but the bucket has some that Apache Kafka tiered "

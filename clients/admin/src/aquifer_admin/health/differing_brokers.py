@@ -35,7 +35,10 @@ def unsafe_brokers(cluster: ApacheCluster) -> dict[int, Finding]:
     for topic in tiered:
         for broker_id in topic.replicas:
             topics_by_broker[broker_id].append(topic)
-    found = {key: _unsafe(cluster, key, topics_by_broker[key]) for key in sorted(cluster.configs)}
+    found = {
+        broker_id: _unsafe(cluster, broker_id, topics_by_broker[broker_id])
+        for broker_id in sorted(cluster.configs)
+    }
     return {broker_id: finding for broker_id, finding in found.items() if finding}
 
 
@@ -45,19 +48,22 @@ def disputed_defaults(cluster: ApacheCluster) -> Iterator[Finding]:
     A disagreement counts only if a tiered topic does not set that config itself, and has replicas
     on brokers with different defaults.
     """
-    defaults = {key: _defaults(configs) for key, configs in sorted(cluster.configs.items())}
+    defaults = {
+        broker_id: _defaults(configs) for broker_id, configs in sorted(cluster.configs.items())
+    }
     for key in ("retention.ms", "retention.bytes", "cleanup.policy"):
         values = {
             broker_id: broker_defaults[key] for broker_id, broker_defaults in defaults.items()
         }
         if len(set(values.values())) < 2:
             continue
-        topics = [
-            topic
-            for topic in cluster.topics
-            if topic.is_tiered and topic.settings is not None and key not in topic.info.configs
-            if len({values[broker_id] for broker_id in topic.replicas & values.keys()}) > 1
-        ]
+        topics = []
+        for topic in cluster.topics:
+            uses_default = topic.settings is not None and key not in topic.info.configs
+            if topic.is_tiered and uses_default:
+                replica_values = {values[broker_id] for broker_id in topic.replicas & values.keys()}
+                if len(replica_values) > 1:
+                    topics.append(topic)
         if topics:
             brokers_by_value = defaultdict(list)
             for broker_id, value in values.items():
@@ -100,11 +106,10 @@ def _unsafe(cluster: ApacheCluster, broker_id: int, held: Sequence[ApacheTopic])
     brokers_copying_to_aquifer = [
         key for key, other in cluster.configs.items() if managers.copies_to_aquifer(other)
     ]
-    if (
-        held
-        and brokers_copying_to_aquifer
-        and configs.get(managers.STORAGE_MANAGER) != managers.OUR_STORAGE_MANAGER
-    ):
+    has_other_storage_manager = (
+        configs.get(managers.STORAGE_MANAGER) != managers.OUR_STORAGE_MANAGER
+    )
+    if held and has_other_storage_manager and brokers_copying_to_aquifer:
         return FindingCode.BROKER_CANNOT_TIER.found(
             name,
             (
@@ -139,7 +144,8 @@ def _data_loss_finding(
         for info in topic.info.partitions
         if info.leader == broker_id
     ]
-    example_topic = (led_partitions or partitions)[0][0]
+    # The commands in the remedy name one topic, if possible a topic that the broker already leads.
+    example_topic, _ = (led_partitions or partitions)[0]
     options = f"--as {shell_word(example_topic[:_MAX_RESTORED_PREFIX] + '-restored')}"
     return FindingCode.BROKER_CANNOT_TIER.found(
         broker_name(cluster.cluster_id, broker_id),
@@ -172,13 +178,13 @@ def _defaults(configs: Mapping[str, str]) -> dict[str, str]:
     Of `log.retention.ms`, `.minutes` and `.hours`, the first that is set counts. Every negative
     limit means unlimited, and becomes -1.
     """
-    stated_ms = (
-        int(configs[key]) * unit_ms
-        for unit, unit_ms in _RETENTION_UNITS_MS.items()
-        if (key := f"log.retention.{unit}") in configs and configs[key]
-    )
+    retention_ms = -1
+    for unit, unit_ms in _RETENTION_UNITS_MS.items():
+        if text := configs.get(f"log.retention.{unit}"):
+            retention_ms = int(text) * unit_ms
+            break
     return {
-        "retention.ms": str(max(-1, next(stated_ms, -1))),
+        "retention.ms": str(max(-1, retention_ms)),
         "retention.bytes": str(max(-1, int(configs.get("log.retention.bytes") or -1))),
         "cleanup.policy": ",".join(sorted(configs.get("log.cleanup.policy", "").split(","))),
     }

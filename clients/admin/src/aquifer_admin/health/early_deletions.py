@@ -43,9 +43,11 @@ async def early_deletion_findings(peer: Metadata, apache: Apache) -> list[Findin
     findings = []
     for deletion in deletions:
         name = topics[deletion.topic_id].name
+        # A topic's name has at most 249 characters, of which the suffix takes 9.
         options = f"--as {shell_word(name[:240] + '-restored')}"
         log_start = log_starts.get((deletion.topic_id, deletion.partition), 0)
-        # Offsets from the log start on are in other segments, or the audit reports them as missing.
+        # Only the deleted offsets below the log start are reported here. Any later ones are either
+        # still in other segments, or the audit reports them as missing.
         if gone := range(deletion.start_offset, min(deletion.end_offset, log_start)):
             findings.append(
                 FindingCode.SEGMENTS_DELETED_EARLY.found(

@@ -34,12 +34,15 @@ def check_forgetting(cluster: ApacheCluster, broker_id: int | None) -> str | Non
         if finding.is_error and broker_id in (None, unsafe_id):
             raise PreconditionError(f"nothing was forgotten, because {finding.text}")
     live = {broker.broker_id for broker in cluster.brokers if broker.alive}
-    unchecked = [
-        str(report.broker_id)
-        for report in (broker.report for broker in cluster.reports)
-        if report.topics and broker_id in (None, report.broker_id)
-        if not cluster.is_asked or report.broker_id in live - cluster.configs.keys()
-    ]
+    live_without_configs = live - cluster.configs.keys()
+    unchecked = []
+    for broker in cluster.reports:
+        report = broker.report
+        is_being_forgotten = broker_id in (None, report.broker_id)
+        # If Kafka was not asked, any broker may be running with unknown settings.
+        may_run_unchecked = not cluster.is_asked or report.broker_id in live_without_configs
+        if report.topics and is_being_forgotten and may_run_unchecked:
+            unchecked.append(str(report.broker_id))
     if not unchecked:
         return None
     return (

@@ -213,15 +213,16 @@ def fault_findings(cluster: ApacheCluster, *, with_doubtful: bool = False) -> It
     """
     setups = _setups(cluster)
     for fault in FAULTS:
-        exposed = {
-            broker_id: setup
-            for broker_id, setup in setups.items()
-            if setup.is_exposed_to(fault)
-            and fault.may_affect(setup.release)
-            and (with_doubtful or fault.is_urgent or fault.affects(setup.release))
-        }
+        reports_doubtful = with_doubtful or fault.is_urgent
+        exposed: dict[int, _Setup] = {}
+        for broker_id, setup in setups.items():
+            if setup.is_exposed_to(fault) and fault.may_affect(setup.release):
+                is_certain = fault.affects(setup.release)
+                if is_certain or reports_doubtful:
+                    exposed[broker_id] = setup
         if not exposed:
             continue
+        # Group the exposed brokers, and the endangered topics on them, by the brokers' setup.
         brokers: defaultdict[_Setup, set[int]] = defaultdict(set)
         topics: defaultdict[_Setup, set[str]] = defaultdict(set)
         for topic in filter(fault.applies, cluster.topics):
@@ -269,7 +270,7 @@ def _finding(
     """
     is_certain = fault.affects(setup.release)
     ids = ", ".join(map(str, broker_ids))
-    who = f"brokers {ids} run" if broker_ids[1:] else f"broker {ids} runs"
+    who = f"brokers {ids} run" if len(broker_ids) > 1 else f"broker {ids} runs"
     has = "has" if is_certain else "may have"
     others = f" and {counted(len(topics) - 1, 'other topic')}" if len(topics) > 1 else ""
     found = FindingCode.KAFKA_FAULT.found(
@@ -288,5 +289,5 @@ def _range_text(start: Version, end: Version) -> str:
         return "all" if end == NEWEST else f"before {version_text(end)}"
     if end == NEWEST:
         return f"{version_text(start)} and later"
-    is_single = end == (*start[:-1], start[-1] + 1)
+    is_single = end == (*start[:-1], start[-1] + 1)  # From 4.0.0 to before 4.0.1 is just 4.0.0.
     return version_text(start) + ("" if is_single else f" to before {version_text(end)}")

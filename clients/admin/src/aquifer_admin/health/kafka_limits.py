@@ -40,13 +40,16 @@ def low_limits(
     matter only if its release may read many cold partitions in one fetch. The index cache should
     hold the indexes of one segment for each partition.
     """
+    # One entry for each tiered partition that the broker leads; 0 if its segment size is unknown.
     segment_sizes = [
         topic.settings["segment.bytes"] if topic.settings else 0
         for topic in cluster.topics
         for partition in topic.info.partitions
         if topic.is_tiered and partition.leader == broker_id
     ]
-    fetches_many = release_of("", cluster.metadata_levels.get(broker_id)).last >= _FETCHES_MANY
+    newest_possible_release = release_of("", cluster.metadata_levels.get(broker_id)).last
+    fetches_many = newest_possible_release >= _FETCHES_MANY
+    # Each need is (setting, lowest sufficient value, effect of a lower one, advised value).
     needs = [
         (key, minimum, f"with {count} or more tiered partitions {effect}", ADVISED[key])
         for key, count, minimum, effect in _NEEDS

@@ -149,16 +149,19 @@ def broker_findings(
     reporting = {
         broker.report.broker_id for broker in cluster.reports if reports.is_reporting(broker)
     }
-    tiers = any(topic.is_tiered for topic in cluster.topics)
-    brokers = defaultdict(list)
-    for broker_id, own in sorted(configs.items()):
+    has_tiered_topics = any(topic.is_tiered for topic in cluster.topics)
+    brokers = defaultdict(list)  # Problem -> the ids of the brokers that have it.
+    for broker_id, settings in sorted(configs.items()):
         # A cluster that already tiers needs the migration procedure. The exception is a broker with
         # tiering off while other brokers run the plugin: it only needs their settings.
-        must_move = tiers and (own.get(managers.ENABLE) == "true" or not reporting)
-        problems = list(_problems(own, tiers=must_move, is_reporting=broker_id in reporting))
-        for key, effect, advised in low_limits(cluster, broker_id, own):
-            if all(problem.key != key for problem in problems):
-                problems.append(_bad_value(key, own[key], effect, advised, Severity.WARNING))
+        only_lacks_settings = not managers.is_tiering_on(settings) and bool(reporting)
+        must_migrate = has_tiered_topics and not only_lacks_settings
+        problems = list(
+            _problems(settings, must_migrate=must_migrate, is_reporting=broker_id in reporting)
+        )
+        for key, effect, advised in low_limits(cluster, broker_id, settings):
+            if all(problem.key != key for problem in problems):  # One problem for each setting.
+                problems.append(_bad_value(key, settings[key], effect, advised, Severity.WARNING))
         for problem in problems:
             brokers[problem].append(str(broker_id))
     for problem, ids in brokers.items():
@@ -200,20 +203,23 @@ def topic_findings(
             yield _warning(name, advice, "")
 
 
-def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) -> Iterator[_Problem]:
+def _problems(
+    configs: Mapping[str, str], *, must_migrate: bool, is_reporting: bool
+) -> Iterator[_Problem]:
     """Yields what is wrong with one broker's tiering settings.
 
     Args:
         configs: The broker's settings.
-        tiers: The cluster already has tiered data, so changing a manager class needs the migration
-            procedure.
+        must_migrate: The cluster already has tiered data, so changing a manager class needs the
+            migration procedure.
         is_reporting: The broker's plugin sends reports to this metadata service.
     """
     is_on = configs.get(managers.ENABLE) == "true"
     if not is_on:
         remedy = f"add `{managers.ENABLE}=true` to server.properties, also on dedicated controllers"
         yield _Problem(managers.ENABLE, "tiering is off", remedy)
-    for key, ours, prefix, endpoints in (
+    # The storage manager and the metadata manager each need Aquifer's class and an address.
+    for key, our_class, default_prefix, endpoints in (
         (
             managers.STORAGE_MANAGER,
             managers.OUR_STORAGE_MANAGER,
@@ -228,30 +234,41 @@ def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) ->
         ),
     ):
         base = key.removesuffix("class.name")
-        address = configs.get(f"{base}impl.prefix", prefix) + endpoints
-        if (given := configs.get(key)) != ours:
-            lines = f"add `{key}={ours}`, `{base}class.path={_JAR}` and `{address}` to server.properties"
+        # A whole line of the file, such as `rsm.config.aquifer.storage.endpoints=HOST:7100`.
+        address_line = configs.get(f"{base}impl.prefix", default_prefix) + endpoints
+        address_key, _, _ = address_line.partition("=")
+        given = configs.get(key)
+        if given != our_class:
+            lines = f"add `{key}={our_class}`, `{base}class.path={_JAR}` and `{address_line}` to server.properties"
             # Kafka's own metadata manager works with Aquifer's storage manager.
             works = is_on and configs.get(managers.STORAGE_MANAGER) == managers.OUR_STORAGE_MANAGER
             effect = ", so Aquifer does not know the segments" if works else ""
             yield _Problem(
                 key,
                 f"{key} is {given or 'not set'}{effect}",
-                _MIGRATE if tiers else lines,
+                _MIGRATE if must_migrate else lines,
                 Severity.WARNING if works else Severity.ERROR,
             )
-        elif (name := address.partition("=")[0]) not in configs:
-            yield _Problem(name, f"{name} is not set", f"add `{address}` to server.properties")
+        elif address_key not in configs:
+            yield _Problem(
+                address_key,
+                f"{address_key} is not set",
+                f"add `{address_line}` to server.properties",
+            )
         elif key == managers.METADATA_MANAGER and is_on and not is_reporting:
             yield _Problem(
-                name,
+                address_key,
                 "the plugin does not report to this metadata service",
-                f"check `{address}` with `java -jar {_JAR} check server.properties` on the broker",
+                f"check `{address_line}` with `java -jar {_JAR} check server.properties` on the broker",
                 code=FindingCode.PLUGIN_SILENT,
             )
     for key, allowed in _RANGES.items():
         text = configs.get(key, "")
-        if text.isdecimal() and not allowed.minimum <= int(text) <= (allowed.maximum or int(text)):
+        if not text.isdecimal():
+            continue
+        value = int(text)
+        is_too_high = allowed.maximum is not None and value > allowed.maximum
+        if value < allowed.minimum or is_too_high:
             yield _bad_value(key, text, allowed.effect, allowed.advised, allowed.severity)
 
 
@@ -266,6 +283,7 @@ async def _unreadable_segments(session: Session, cluster: ApacheCluster) -> list
     These are segments that an earlier storage plugin wrote, if a broker does not have that plugin
     configured.
     """
+    # The ids of the topics on brokers that lack the earlier plugin.
     unable = {
         topic.topic_id
         for broker in cluster.reports

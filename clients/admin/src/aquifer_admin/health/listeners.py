@@ -12,7 +12,7 @@ from typing import Final
 from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
 from aquifer_core.cluster_metadata.zones import serving
 from aquifer_core.health.findings import Finding, FindingCode, Severity
-from aquifer_core.health.offers import Kind, lacks, offers_of
+from aquifer_core.health.offers import Kind, Offer, lacks, offers_of
 from aquifer_core.upgrade.level import ClusterLevel
 
 from aquifer_admin.health.processes import BrokerState
@@ -35,6 +35,8 @@ def difference_findings(
     """
     live = [broker for broker in brokers if broker.alive]
     working = {broker.broker_id for broker in serving(live, coordinated=False)}
+    # The comparison here omits the brokers that state their own differences, and those whose
+    # release is too old to state its offers.
     offers_by_broker = {
         broker.broker_id: {offer for offer in offers_of(broker) if offer.kind in _PLAIN_KINDS}
         for broker in live
@@ -43,8 +45,11 @@ def difference_findings(
     counts = Counter(offer for offers in offers_by_broker.values() for offer in offers)
     usual_offers = {offer for offer, count in counts.items() if 2 * count >= len(offers_by_broker)}
     for broker in live:
-        missing = usual_offers - offers_by_broker.get(broker.broker_id, usual_offers)
-        if differences := broker.differences or lacks(missing):
+        missing: set[Offer] = set()
+        if broker.broker_id in offers_by_broker:
+            missing = usual_offers - offers_by_broker[broker.broker_id]
+        differences = broker.differences or lacks(missing)  # Clauses, one for each difference.
+        if differences:
             is_working = broker.broker_id in working
             yield _difference(broker.broker_id, differences, topics, is_working=is_working)
 
@@ -82,8 +87,9 @@ def address_findings(
 ) -> Iterator[Finding]:
     """Yields a finding for each running broker with a client listener that cannot be reached from here.
 
-    `rows` has the results of connecting to the brokers. A listener that works on no broker may be
-    meant for another network, so it counts only if all of the broker's client listeners fail.
+    `rows` has the results of connecting to the brokers. A failed listener counts if the listener of
+    that name works on another broker. Otherwise it may be meant for another network, so it counts
+    only if all of the broker's client listeners fail.
     """
     errors = {
         row.broker_id: row.listener_errors for row in rows if row.alive and row.kafka_reachable
@@ -96,11 +102,13 @@ def address_findings(
     }
     for broker in brokers:
         listener_errors = errors.get(broker.broker_id, {})
+        have_all_failed = all(listener_errors.values())
         failed = [
             f"listener {name} at {error}"
             for name, error in listener_errors.items()
-            if error and (name in working_listeners or all(listener_errors.values()))
+            if error and (name in working_listeners or have_all_failed)
         ]
+        # A broker that states differences already has a finding from `difference_findings`.
         if failed and not broker.differences:
             yield FindingCode.BROKER_DIFFERS.found(
                 f"broker {broker.broker_id}",

@@ -181,14 +181,15 @@ async def probe_service(peer: Peer, deadline_s: float | None = None) -> ServiceS
 async def _outage(peer: Peer, state: State, deadline_s: float | None) -> Outage | None:
     """Returns the first dependency that a reachable service reports as unusable, if any.
 
-    A service that is not serving is asked about the dependencies that it needs to serve, and one
-    that is serving about those that it needs only for writes.
+    If the service is not serving, it is asked about the dependencies without which it cannot serve.
+    If it is serving, those must be working, so it is asked about the ones that only writes need.
     """
+    is_serving = state is State.SERVING
     for dependency in _DEPENDENCIES:
+        may_fail = dependency.only_writes if is_serving else not dependency.only_writes
         # The database login is checked in both states, because open connections keep a service
         # serving although its login is refused.
-        may_fail = dependency is _LOGIN or dependency.only_writes == (state is State.SERVING)
-        if dependency.role is peer.role and may_fail:
+        if dependency.role is peer.role and (may_fail or dependency is _LOGIN):
             with suppress(AquiferError):  # The service has no such dependency.
                 if trouble := await peer.health(deadline_s).dependency_trouble(dependency.probe):
                     return Outage(dependency, trouble)
@@ -329,9 +330,11 @@ def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
     An outage of a store or database is one finding, however many replicas report it. Each remedy
     says what does not work meanwhile.
     """
+    # A manager is NOT_NEEDED only where there are no broker nodes, but only Apache Kafka.
     has_no_nodes = any(row.state is State.NOT_NEEDED for row in rows)
     effect_without = _WITHOUT_BESIDE_APACHE_KAFKA if has_no_nodes else _WITHOUT
     serving = {row.role for row in rows if row.is_serving}
+    # For each service, a clause on what follows if one of its replicas is down.
     effects = {
         role: "another replica serves" if role in serving else f"meanwhile {effect_without[role]}"
         for role in Role

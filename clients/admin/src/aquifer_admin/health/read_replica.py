@@ -54,7 +54,7 @@ async def read_replica_state(metadata: Metadata) -> ReadReplicaState | None:
 
 def _lag(lag: pb.ReplicaLag) -> ReplicaLag:
     """Converts a reported lag. The number of offsets is unknown if no partition's end is known."""
-    is_unknown = 0 < lag.partitions == lag.unknown_partitions
+    is_unknown = lag.partitions > 0 and lag.unknown_partitions == lag.partitions
     return ReplicaLag(
         topic=lag.topic or None,
         partitions=lag.partitions,

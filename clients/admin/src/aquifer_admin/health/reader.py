@@ -24,7 +24,7 @@ from aquifer_admin.cluster.lookup import (
     is_expiration_paused,
     reached_by_id,
 )
-from aquifer_admin.cluster.managed import Listing, read_briefly
+from aquifer_admin.cluster.managed import Listing, ManagedPartition, read_briefly
 from aquifer_admin.health import listeners, processes, replicas
 from aquifer_admin.health.apache_kafka import apache_findings, audit_apache
 from aquifer_admin.health.audit import Audit, audit_hidden, joined, read_audit
@@ -115,11 +115,14 @@ async def read_health(session: Session) -> Health:
             services=(),
             findings=[*health.findings, processes.failed_check("cluster", Role.METADATA, error)],
             read_replica=health.read_replica,
+            # A database without the expected tables cannot show that there are broker nodes. A
+            # manager that does not run then counts as not needed, and gets no finding.
             has_nodes=health.has_nodes and error.reason is not ErrorReason.SCHEMA_MISMATCH,
             roster=health.roster,
         )
     health.services = _own_services(watch, health)
-    # The probes already have a finding for these, so the roster's would be a duplicate.
+    # An unreachable coordinator already has a finding from its probe, so the roster's finding about
+    # that coordinator is dropped.
     unreachable_coordinators = {
         f"coordinator at {row.address}"
         for row in health.journal.coordinators
@@ -161,6 +164,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
         database_findings, health.durability = await check_database(session, snapshot)
         await watch.sample_stores()
     health.has_nodes = has_broker_nodes(snapshot)
+    # With only Apache Kafka, the segments in the bucket are what reveals a lost database.
     if not health.has_nodes and not any(finding.is_error for finding in database_findings):
         with suppress(AquiferError):  # An outage has its own finding.
             database_findings += await watch.unless_silent(
@@ -181,23 +185,15 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
     nodes_audit, (clusters, kafka_audit), managed = await asyncio.gather(
         audit_nodes(),
         _read_and_audit_apache(session, snapshot, audits=is_trusted),
-        _observe(watch, snapshot, health),
+        _check_broker_nodes(watch, snapshot, health),
     )
     health.audit = joined(nodes_audit, kafka_audit)
     health.kafka_clusters = [view for view in clusters.of_kafka if view.snapshot.brokers]
     health.notices = clusters.apache.unknown_notices
     kafka_partitions = [row for view in clusters.of_kafka for row in await view.tiering_states()]
-    if managed is not None:
-        health.tiering = tiering_totals(
-            Listing([*managed.rows, *kafka_partitions], managed.total + len(kafka_partitions))
-        )
-    if clusters.apache.unknown_notices:
-        # Some topics use another metadata manager than Aquifer's, and only Aquifer's reports lag
-        # and failures. So those totals are left unknown.
-        health.tiering = TieringTotals(
-            managed_partitions=health.tiering.managed_partitions,
-            paused_partitions=health.tiering.paused_partitions,
-        )
+    health.tiering = _tiering_totals(
+        managed, kafka_partitions, has_unknown_segments=bool(clusters.apache.unknown_notices)
+    )
     # Lag is no fault where Kafka's own settings pause or delay the copies.
     copying = (row for row in kafka_partitions if not row.state.paused)
     expected_to_copy = [row for row in copying if row.failing_task or not row.is_copy_delayed]
@@ -218,6 +214,29 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
             *health.audit.findings,
         ]
     )
+
+
+def _tiering_totals(
+    managed: Listing | None,
+    kafka_partitions: Sequence[ManagedPartition],
+    *,
+    has_unknown_segments: bool,
+) -> TieringTotals:
+    """Sums the tiering state of the managers' partitions and of Apache Kafka's.
+
+    All totals are unknown if `managed` is None, which means that the managers could not be asked.
+    `has_unknown_segments` says that some topics use another metadata manager than Aquifer's.
+    """
+    if managed is None:
+        return TieringTotals()
+    listing = Listing([*managed.rows, *kafka_partitions], managed.total + len(kafka_partitions))
+    totals = tiering_totals(listing)
+    if has_unknown_segments:
+        # Only Aquifer's metadata manager reports lag and failures, so those totals are unknown.
+        return TieringTotals(
+            managed_partitions=totals.managed_partitions, paused_partitions=totals.paused_partitions
+        )
+    return totals
 
 
 async def _check_roster(watch: ServiceWatch, health: Health) -> None:
@@ -280,7 +299,9 @@ async def _read_and_audit_apache(
     return clusters, audit
 
 
-async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> Listing | None:
+async def _check_broker_nodes(
+    watch: ServiceWatch, snapshot: Snapshot, health: Health
+) -> Listing | None:
     """Checks the broker nodes with their coordinators, tiering and clients, and updates `health`.
 
     Returns the managers' partitions, or None if the managers cannot be asked.

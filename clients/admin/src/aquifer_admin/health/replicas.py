@@ -58,24 +58,28 @@ def is_under_replicated(partition: PartitionInfo) -> bool:
 def unhealthy_partitions(snapshot: Snapshot) -> list[UnhealthyPartition]:
     """Lists the offline, recovering and under-replicated partitions, with the under-replicated last."""
     rows = [
-        UnhealthyPartition(
-            topic=topic.name,
-            partition=partition.partition,
-            state=_state(partition),
-            coordinated=is_coordinated(topic.configs),
-            replicas=list(partition.replicas),
-            isr=list(partition.isr),
-            waiting_for=[partition.leader]
-            if _is_recovering(partition)
-            else _waiting_for(topic, partition),
-            failed_disks=list(partition.offline_replicas),
-            missing_logs=_lacking_brokers(partition),
-        )
+        _unhealthy_partition(topic, partition)
         for topic in snapshot.topics
         for partition in topic.partitions
         if partition.leader < 0 or _is_recovering(partition) or is_under_replicated(partition)
     ]
     return sorted(rows, key=lambda row: row.state is PartitionCondition.UNDER_REPLICATED)
+
+
+def _unhealthy_partition(topic: TopicInfo, partition: PartitionInfo) -> UnhealthyPartition:
+    """Describes an unhealthy partition. A recovering one waits only for its own leader."""
+    awaited = [partition.leader] if _is_recovering(partition) else _waiting_for(topic, partition)
+    return UnhealthyPartition(
+        topic=topic.name,
+        partition=partition.partition,
+        state=_state(partition),
+        coordinated=is_coordinated(topic.configs),
+        replicas=list(partition.replicas),
+        isr=list(partition.isr),
+        waiting_for=awaited,
+        failed_disks=list(partition.offline_replicas),
+        missing_logs=_lacking_brokers(partition),
+    )
 
 
 def count_leaderless(snapshot: Snapshot) -> int:
@@ -146,33 +150,35 @@ def hidden_replica_findings(snapshot: Snapshot) -> Iterator[Finding]:
     No client waits for them, so it is a warning even without a leader. Partitions that wait for a
     missing log are left to `missing_log_findings`.
     """
-    unhealthy = [
-        (topic, partition)
-        for topic in snapshot.hidden_topics
-        if not is_coordinated(topic.configs)
-        for partition in topic.partitions
-        if (partition.leader < 0 or is_under_replicated(partition))
-        and not _lacking_brokers(partition)
-    ]
-    if unhealthy:
-        awaited = sorted({broker_id for pair in unhealthy for broker_id in _waiting_for(*pair)})
-        remedy = f"start {_brokers(awaited)}, or wait while the replicas there catch up"
-        if short_of_disk := sorted(
-            {
-                broker_id
-                for _, info in unhealthy
-                for broker_id in info.offline_replicas
-                if broker_id not in info.missing_replicas
-            }
-        ):
-            remedy = f"make room on the disks of {_brokers(short_of_disk)}: a nearly full one gives up deleted topics"
-        yield FindingCode.PARTITION_UNDER_REPLICATED.found(
-            "trash",
-            f"{counted(len(unhealthy), 'partition')} in the trash, such as "
-            f"{unhealthy[0][0].name}-{unhealthy[0][1].partition}, "
-            f"{'lacks' if len(unhealthy) == 1 else 'lack'} replicas",
-            remedy,
-        )
+    unhealthy: list[tuple[TopicInfo, PartitionInfo]] = []
+    for topic in snapshot.hidden_topics:
+        if is_coordinated(topic.configs):
+            continue
+        for partition in topic.partitions:
+            lacks_replicas = partition.leader < 0 or is_under_replicated(partition)
+            if lacks_replicas and not _lacking_brokers(partition):
+                unhealthy.append((topic, partition))
+    if not unhealthy:
+        return
+    awaited: set[int] = set()
+    short_of_disk: set[int] = set()
+    for topic, partition in unhealthy:
+        awaited.update(_waiting_for(topic, partition))
+        # A replica that is offline but not missing is taken to have been given up to free its disk.
+        short_of_disk.update(set(partition.offline_replicas).difference(partition.missing_replicas))
+    if short_of_disk:
+        brokers = _brokers(sorted(short_of_disk))
+        remedy = f"make room on the disks of {brokers}: a nearly full one gives up deleted topics"
+    else:
+        remedy = f"start {_brokers(sorted(awaited))}, or wait while the replicas there catch up"
+    first_topic, first_partition = unhealthy[0]
+    yield FindingCode.PARTITION_UNDER_REPLICATED.found(
+        "trash",
+        f"{counted(len(unhealthy), 'partition')} in the trash, such as "
+        f"{first_topic.name}-{first_partition.partition}, "
+        f"{'lacks' if len(unhealthy) == 1 else 'lack'} replicas",
+        remedy,
+    )
 
 
 def withdrawal_findings(snapshot: Snapshot) -> Iterator[Finding]:
@@ -217,19 +223,25 @@ def _state(partition: PartitionInfo) -> PartitionCondition:
 def _lacking_brokers(partition: PartitionInfo) -> list[int]:
     """Returns the brokers whose missing logs keep a partition offline.
 
-    Those are the replicas that may hold every committed record and have not reported a log end. The
-    result is empty while one of them is merely absent, because that broker may return with its log.
+    An offline partition waits for the replicas that may hold every committed record, and have not
+    reported their log end yet. These replicas are returned if all of their logs are missing. If one
+    of the brokers is merely down, the result is empty, because that broker may return with its log.
     """
     unreported = [each for each in partition.possibly_complete if each not in partition.log_ends]
-    return unreported if partition.missing_replicas.keys() >= {*unreported} else []
+    are_all_missing = all(broker_id in partition.missing_replicas for broker_id in unreported)
+    return unreported if are_all_missing else []
 
 
 def _waiting_for(topic: TopicInfo, partition: PartitionInfo) -> list[int]:
     """Returns the brokers that an unhealthy partition is waiting for; none if it is coordinated.
 
-    With a leader, those are the replicas outside the ISR. Without one, they are the first of these
-    that is not empty: the brokers with missing logs, the ISR, the former ISR members that have not
-    reported their log, and all replicas that have not.
+    A partition with a leader waits for the replicas outside its ISR. A partition without a leader
+    waits for the first of these groups that is not empty:
+
+    1. The brokers whose missing logs keep it offline.
+    2. The ISR.
+    3. The members of the last known ISR that have not reported on their log.
+    4. All replicas that have not reported on their log.
     """
     if is_coordinated(topic.configs):
         return []

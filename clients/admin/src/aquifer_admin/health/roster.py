@@ -62,12 +62,14 @@ class Roster:
         Those are the replicas that were not probed and have not been stopped. Brokers and
         coordinators have their own tables, so of them only silent coordinators are included.
         """
-        return [
-            row
-            for row in self.replicas
-            if row not in dict(self.probed) and row.state != STOPPED and row.service != "broker"
-            if row.service != "coordinator" or row.state == SILENT
-        ]
+        probed = {replica for replica, _ in self.probed}
+        others = []
+        for row in self.replicas:
+            is_listed_coordinator = row.service == "coordinator" and row.state != SILENT
+            is_in_other_table = row in probed or row.service == "broker" or is_listed_coordinator
+            if not is_in_other_table and row.state != STOPPED:
+                others.append(row)
+        return others
 
     @property
     def has_bottleneck(self) -> bool:
@@ -110,6 +112,13 @@ async def read_roster(metadata: Metadata, rows: Sequence[ServiceState]) -> Roste
     response = await metadata.describe_roster()
     replicas = list(map(replica_from_pb, response.replicas))
     addresses = await in_parallel(resolved(row.address) for row in rows)
+    probed = []
+    for row, resolved_addresses in zip(rows, addresses, strict=True):
+        match = replica_at(
+            replicas, row.role, row.address, resolved_addresses, socket.gethostname()
+        )
+        if match:
+            probed.append((match, row))
     return Roster(
         replicas=[replica for replica in replicas if not replica.is_replaced],
         findings=list(map(finding_from_pb, response.findings)),
@@ -119,26 +128,21 @@ async def read_roster(metadata: Metadata, rows: Sequence[ServiceState]) -> Roste
             latest=response.latest_level or previous_release.LEVEL,
             behind=list(response.behind),
         ),
-        probed=[
-            (replica, row)
-            for row, resolved_addresses in zip(rows, addresses, strict=True)
-            if (
-                replica := replica_at(
-                    replicas, row.role, row.address, resolved_addresses, socket.gethostname()
-                )
-            )
-        ],
+        probed=probed,
     )
 
 
 async def roster_findings(roster: Roster) -> list[Finding]:
     """Returns the roster's findings, corrected by the probes from here, which are newer.
 
-    A finding about a probed replica is dropped, unless the replica answered and the finding is
-    about a peer that it cannot reach. Silent replicas that accept connections from here are not
-    down but cut off from the metadata service, and get one finding that says so.
+    The roster's findings about a probed replica are dropped, because the probe has its own. The
+    exception is a replica that answers here, but reports that it cannot reach another process.
+
+    A silent replica that accepts connections from here is not down, but cut off from the metadata
+    service. One finding that says so replaces the findings about all such replicas.
     """
-    # Replicas on the loopbacks of several hosts share a name, and only one of them was probed.
+    # Replicas that listen on the loopback addresses of different hosts have the same name. Only one
+    # of them was probed, so its result must not stand for that name.
     unprobed = {replica.name for replica in roster.others}
     probed_states = {
         replica.name: row.state for replica, row in roster.probed if replica.name not in unprobed
@@ -151,19 +155,23 @@ async def roster_findings(roster: Roster) -> list[Finding]:
         if replica.host != socket.gethostname() and not is_exposed(replica.address):
             return False  # It listens on the loopback of another host.
         host, _, port = replica.address.rpartition(":")
+        # Long after the last report, another program may be listening at the address.
         is_recent = replica.reported_ago_ms < _ADDRESS_KEPT_MS and port.isdecimal()
         return is_recent and not await connect_error(host.strip("[]"), int(port), _CONNECT_S)
 
     silent = [row for row in roster.replicas if row.state == SILENT and row.service != "metadata"]
     answers = await in_parallel(map(is_cut_off, silent))
     cut_off = [replica.name for replica, answer in zip(silent, answers, strict=True) if answer]
-    found = [
-        finding
-        for finding in roster.findings
-        if finding.subject not in cut_off
-        and probed_states.get(finding.subject) is not State.UNREACHABLE
-        if finding.subject not in probed_states or finding.code == FindingCode.PEER_UNREACHABLE
-    ]
+
+    def still_applies(finding: Finding) -> bool:
+        if finding.subject in cut_off:
+            return False
+        if finding.subject not in probed_states:
+            return True
+        has_answered = probed_states[finding.subject] is not State.UNREACHABLE
+        return has_answered and finding.code == FindingCode.PEER_UNREACHABLE
+
+    found = list(filter(still_applies, roster.findings))
     if cut_off:
         finding = FindingCode.PEER_UNREACHABLE.found(
             "metadata",

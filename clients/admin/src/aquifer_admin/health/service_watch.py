@@ -33,14 +33,16 @@ class ServiceWatch:
     """The states of all replicas during one run of the checks.
 
     Attributes:
-        session: Avoids the replicas that were down or cut off from their store or database at the
-            start, if others were not.
+        session: The session for the checks. It avoids the replicas that were down at the start, or
+            cut off from their store or database, unless a service has no better replica.
     """
 
     def __init__(self, session: Session, states: dict[Peer, ServiceState]) -> None:
         self._states = states
         down = {row.address for row in states.values() if row.state is State.UNREACHABLE}
         impaired = {row.address for row in states.values() if row.outage or not row.is_serving}
+        # `without` keeps a service's replicas if it would drop them all. With two steps, a service
+        # whose replicas are all impaired still uses only those that can be reached.
         self.session = session.without(down).without(impaired)
 
     @classmethod
@@ -51,7 +53,7 @@ class ServiceWatch:
         """
         session = await session.by_address()
         short_s = min(session.options.timeout_s, _ONE_OF_SEVERAL_S)
-        replicated_roles = {role for role in Role if session.replicas(role)[1:]}
+        replicated_roles = {role for role in Role if len(session.replicas(role)) > 1}
         peers = [peer for role in Role for peer in session.replicas(role)]
         states = await in_parallel(
             describe_service(peer, short_s if peer.role in replicated_roles else None)

@@ -4,6 +4,7 @@ Retention by time deletes nothing from the segment of such a record on, and so i
 """
 
 import math
+from typing import NamedTuple
 
 from aquifer_core.health.findings import Finding, FindingCode
 
@@ -11,6 +12,16 @@ from aquifer_admin.apache.model import Apache
 from aquifer_admin.cluster.retention import read_topic_defaults, retention_of
 from aquifer_admin.output.values import as_time, counted
 from aquifer_admin.services.metadata import Metadata, Snapshot
+
+
+class _FutureSegment(NamedTuple):
+    """A segment that has a record dated `timestamp_ms`, which is in the future."""
+
+    topic_id: str
+    partition: int
+    start_offset: int
+    end_offset: int
+    timestamp_ms: int
 
 
 async def stuck_retention_findings(peer: Metadata, nodes: Snapshot, kafka: Apache) -> list[Finding]:
@@ -25,15 +36,20 @@ async def stuck_retention_findings(peer: Metadata, nodes: Snapshot, kafka: Apach
     """
     listed = (await peer.list_future_segments()).partitions
     future_segments = [
-        (row.topic_id, row.partition, row.start_offset, row.end_offset, row.timestamp_ms)
+        _FutureSegment(
+            row.topic_id, row.partition, row.start_offset, row.end_offset, row.timestamp_ms
+        )
         for row in listed
     ]
     logs = {
         (topic.topic_id, log.where.partition): log for topic in kafka.topics for log in topic.logs
     }
-    with_remote_segment = {row[:2] for row in future_segments}
+    # Add the active segments of Apache Kafka, unless a remote segment already stops the retention.
+    with_remote_segment = {(segment.topic_id, segment.partition) for segment in future_segments}
     future_segments += [
-        (*key, log.offsets.active_offset, log.end_offset, log.offsets.future_timestamp_ms)
+        _FutureSegment(
+            *key, log.offsets.active_offset, log.end_offset, log.offsets.future_timestamp_ms
+        )
         for key, log in logs.items()
         if log.offsets and log.offsets.future_timestamp_ms and key not in with_remote_segment
     ]
@@ -44,19 +60,23 @@ async def stuck_retention_findings(peer: Metadata, nodes: Snapshot, kafka: Apach
         str(topic.topic_id): (topic.name, retention_of(topic.configs, defaults))
         for topic in nodes.topics
     }
+    # Topic id -> the topic's name and its retention, which is None if it is unknown.
     settings = node_settings | {
         topic.topic_id: (topic.name, topic.settings) for topic in kafka.topics if not topic.is_left
     }
     stuck: dict[str, list[tuple[int, int, int]]] = {}
-    for topic_id, partition, start, end, timestamp_ms in (
-        row for row in future_segments if row[0] in settings
-    ):
-        (name, retention), log = settings[topic_id], logs.get((topic_id, partition))
-        is_local = log and log.offsets and log.offsets.local_log_start_offset < end
-        if retention is None or math.isfinite(
-            (retention.local if is_local else retention.total).age_ms
-        ):
-            stuck.setdefault(name, []).append((partition, start, timestamp_ms))
+    for topic_id, partition, start, end, timestamp_ms in future_segments:
+        if topic_id not in settings:
+            continue
+        name, retention = settings[topic_id]
+        if retention is not None:
+            # A segment that is still on a broker's disk also stops the local retention.
+            log = logs.get((topic_id, partition))
+            is_local = log and log.offsets and log.offsets.local_log_start_offset < end
+            limit = retention.local if is_local else retention.total
+            if not math.isfinite(limit.age_ms):
+                continue
+        stuck.setdefault(name, []).append((partition, start, timestamp_ms))
     return [_finding(name, partitions) for name, partitions in stuck.items()]
 
 

@@ -65,10 +65,15 @@ def tiering_findings(
         """Returns the command-line arguments that name the row's topic, or also its partition."""
         topic_id = row.state.topic_id_partition.topic_id
         options = f"--topic-id={topic_id}" if topic_id in hidden_ids else ""
-        return shell_arguments(*row.name[: 1 + with_number], options=options)
+        topic, number = row.name
+        if with_number:
+            return shell_arguments(topic, number, options=options)
+        return shell_arguments(topic, options=options)
 
     failures = [(row, task) for row in partitions if (task := row.failing_task)]
-    if stuck := [(row, task) for row, task in failures if task.type == TASK_TYPE_REWRITE]:
+    stuck = [(row, task) for row, task in failures if task.type == TASK_TYPE_REWRITE]
+    other_failures = [(row, task) for row, task in failures if task.type != TASK_TYPE_REWRITE]
+    if stuck:
         first, task = stuck[0]
         yield FindingCode.REWRITE_STUCK.found(
             "tiering",
@@ -76,16 +81,16 @@ def tiering_findings(
             f"it is retried, and nothing is lost. Ask `aquifer why {target(first)}`",
             (row.name for row, _ in stuck),
         )
-    if failures := [(row, task) for row, task in failures if task.type != TASK_TYPE_REWRITE]:
-        first, task = failures[0]
+    if other_failures:
+        first, task = other_failures[0]
         yield FindingCode.TIERING_FAILING.found(
             "tiering",
-            f"tiering fails for {counted(len(failures), 'partition')}: {task.last_error}",
+            f"tiering fails for {counted(len(other_failures), 'partition')}: {task.last_error}",
             (
                 "it is retried, and records stay on the brokers. Ask "
                 f"`aquifer why {target(first)}`, or run `aquifer store check`"
             ),
-            (row.name for row, _ in failures),
+            (row.name for row, _ in other_failures),
         )
     if paused := [row for row in partitions if row.state.paused]:
         # If the partition has a pause of its own, the command must name it, because resuming the
@@ -115,7 +120,8 @@ async def read_wal_findings(session: Session) -> list[Finding]:
     try:
         pins = await leader_pins(session)
         epoch_use = await GrpcJournalStore(session.metadata.channel).epoch_use()
-        # A range from epoch 0 stands for an unconfirmed recovery, which has its own finding.
+        # `used` has the ranges of epochs whose files are still needed, as (first, last). A range
+        # from epoch 0 stands for an unconfirmed recovery, which has its own finding.
         if epoch_use is not None and any(
             0 < first_epoch < epoch_use.floor - _WAL_OVERDUE_MS for first_epoch, _ in epoch_use.used
         ):

@@ -208,24 +208,33 @@ def _skipped_kinds(given: Sequence[str] | None) -> list[str] | None:
     return [kind for kind in shared.words(given) if kind != "none"] if given else None
 
 
+def _description(link: LinkStatus) -> str:
+    """Says what a link copies, how often and how fast, and how much it has read."""
+    scope = f" but not {shortened(link.excluded_topics)}" if link.excluded_topics else ""
+    if link.groups:
+        scope += f", and the groups that match {shortened(link.groups)}"
+    if link.delay_ms:
+        scope += f", every {as_duration(link.delay_ms)}"
+    if link.max_bytes_per_second:
+        scope += f", at up to {as_bytes(link.max_bytes_per_second)}/s"
+    return (
+        "It copies the topics that match "
+        f"{shortened(link.pattern)}{scope}. "
+        f"Its manager has read {as_bytes(link.broker_bytes)} from brokers and "
+        f"{as_bytes(link.bucket_bytes)} from the bucket."
+    )
+
+
 def _report(links: Sequence[LinkStatus]) -> Report:
     """Shows each link's topics, scope, checklist and findings. Exits with 1 if a finding is an error."""
     parts: list[RenderableType] = []
     for link in links:
         parts.append(shared.topics_table(link))
-        if link.name:
-            rate = link.max_bytes_per_second
-            scope = f" but not {shortened(link.excluded_topics)}" if link.excluded_topics else ""
-            scope += f", and the groups that match {shortened(link.groups)}" if link.groups else ""
-            scope += f", every {as_duration(link.delay_ms)}" if link.delay_ms else ""
-            parts.append(
-                "It copies the topics that match "
-                f"{shortened(link.pattern)}{scope}{f', at up to {as_bytes(rate)}/s' if rate else ''}. "
-                f"Its manager has read {as_bytes(link.broker_bytes)} from brokers and "
-                f"{as_bytes(link.bucket_bytes)} from the bucket."
-            )
+        if link.name:  # The entry without a name has the copies that belong to no link.
+            parts.append(_description(link))
         parts += shared.omissions(link)
-        parts += [] if link.checklist is None else [shared.checklist_table(link.checklist)]
+        if link.checklist is not None:
+            parts.append(shared.checklist_table(link.checklist))
         parts += finding_lines(link.findings)
     has_error = any(finding.is_error for link in links for finding in link.findings)
     return Report(

@@ -136,6 +136,8 @@ async def promote_topics(
     )
     metadata, timeout_s = session.metadata, session.options.timeout_s
     if force and not yes and not is_interactive():
+        # Without a terminal, `confirm` raises an error that asks for --yes. That must happen before
+        # `read_or_revive`, which recreates a deleted link.
         confirm(_FORCE_QUESTION)
     report_wait_s = timeout_s if wait_s is None else min(wait_s, timeout_s)
     found = await (
@@ -147,7 +149,10 @@ async def promote_topics(
     names = chosen_topics(before, topics or ())
     has_copies = any(row.state == "copying" for row in before.topics if row.topic in names)
     will_ask = is_interactive() and not yes
-    if has_copies and not (fence or clients_stopped or force or dry_run or will_ask):
+    # A producer that still writes to the source would leave records behind. A fence rules that out,
+    # and so does the operator's word, by --clients-stopped or at the prompt.
+    has_assurance = fence or clients_stopped or will_ask
+    if has_copies and not (has_assurance or force or dry_run):
         raise InvalidRequestError(UNPROVEN)
     promoter = Promoter(
         metadata,
@@ -170,25 +175,15 @@ async def promote_topics(
         if dry_run:
             return await _outcome(session, before, names, await promoter.dry_run(), is_dry_run=True)
         if force and not yes:
-            confirm(
-                _FORCE_QUESTION,
-                stacked(
-                    shared.topics_table(before, names),
-                    *([shared.checklist_table(before.checklist)] if before.checklist else ()),
-                ),
-            )
+            _confirm_forced_promotion(before, names)
         elif has_copies and will_ask:
-            if (readiness := await promoter.await_readiness(will_fence=fence)).blockers:
+            # The operator is asked only once the promotion could succeed.
+            readiness = await promoter.await_readiness(will_fence=fence)
+            if readiness.blockers:
                 return await _outcome(session, before, names, readiness)
             current = link_status(await read_link(metadata, name))
-            subject = stacked(
-                shared.topics_table(current, names),
-                *shared.omissions(current),
-                shared.checklist_table(readiness.checklist or ()),
-            )
-            question = "" if fence or clients_stopped else "Have all their clients stopped? "
-            confirm(
-                f"{question}Promote {counted(len(names), 'topic')}? That cannot be undone.", subject
+            _confirm_promotion(
+                current, names, readiness, asks_about_clients=not (fence or clients_stopped)
             )
             clients_stopped = True
         with cancelling_on_signals():
@@ -237,15 +232,14 @@ async def delete(
 ) -> Report:
     """Delete a link, and the copies that it has not promoted. Promoted topics and the source stay as they are."""
     before = link_status(await read_link(session.metadata, name))
-    if (
-        (promoted := [row.topic for row in before.topics if row.state == "promoted"])
-        and before.source
-        and not force
-    ):
+    promoted = [row.topic for row in before.topics if row.state == "promoted"]
+    if promoted and before.source and not force:
         promoter = Promoter(session.metadata, before, promoted, timeout_s=session.options.timeout_s)
-        # If the comparison finds records that only the source has, the metadata service refuses
-        # the deletion. So only an unreadable source has to be refused here.
-        if (comparison := await promoter.look_at_source()).left_behind is None:
+        # The source may have received records after the promotion. If the comparison finds any,
+        # the metadata service refuses the deletion. Only an unreadable source is refused here.
+        comparison = await promoter.look_at_source()
+        is_source_unreadable = comparison.left_behind is None
+        if is_source_unreadable:
             raise PreconditionError(
                 (
                     "the source may have records that the promoted topics lack, and cannot be "
@@ -254,7 +248,8 @@ async def delete(
                 ),
                 reason=ErrorReason.NOT_READY,
             )
-    if (copies := [row.topic for row in before.topics if row.state == "copying"]) and not yes:
+    copies = [row.topic for row in before.topics if row.state == "copying"]
+    if copies and not yes:
         confirm(
             f"Delete {counted(len(copies), 'topic')} with the link?",
             shared.topics_table(before, copies),
@@ -280,16 +275,35 @@ def _check_options(
     accepted: Sequence[str], *, has_unused_login: bool, is_forced_dry_run: bool
 ) -> None:
     """Raises `BadParameter` for options of `promote` that are unknown or do not go together."""
-    for is_wrong, text in (
-        (has_unused_login, "--source and --command-config are only for --fence"),
-        (set(accepted) - set(ACCEPTABLE), f"--accept takes {', '.join(ACCEPTABLE)}"),
-        (
-            is_forced_dry_run,
-            "a forced promotion waits for nothing; omit --force to see what it would override",
-        ),
-    ):
-        if is_wrong:
-            raise typer.BadParameter(text)
+    if has_unused_login:
+        raise typer.BadParameter("--source and --command-config are only for --fence")
+    if set(accepted) - set(ACCEPTABLE):
+        raise typer.BadParameter(f"--accept takes {', '.join(ACCEPTABLE)}")
+    if is_forced_dry_run:
+        raise typer.BadParameter(
+            "a forced promotion waits for nothing; omit --force to see what it would override"
+        )
+
+
+def _confirm_forced_promotion(link: LinkStatus, names: Sequence[str]) -> None:
+    """Shows the topics and the open items, and asks whether to promote the topics anyway."""
+    tables = [shared.topics_table(link, names)]
+    if link.checklist:
+        tables.append(shared.checklist_table(link.checklist))
+    confirm(_FORCE_QUESTION, stacked(*tables))
+
+
+def _confirm_promotion(
+    link: LinkStatus, names: Sequence[str], readiness: Result, *, asks_about_clients: bool
+) -> None:
+    """Shows the topics, what is not copied and the checklist, and asks whether to promote."""
+    subject = stacked(
+        shared.topics_table(link, names),
+        *shared.omissions(link),
+        shared.checklist_table(readiness.checklist or ()),
+    )
+    question = "Have all their clients stopped? " if asks_about_clients else ""
+    confirm(f"{question}Promote {counted(len(names), 'topic')}? That cannot be undone.", subject)
 
 
 async def _outcome(
@@ -303,18 +317,21 @@ async def _outcome(
 ) -> Report:
     """Reports how the promotion of the topics `names`, or its dry run, has ended.
 
-    It reads the link again for the table. A failure to do so is only a notice, so that it cannot
-    hide the result. A link without a source, which was recreated only for a forced promotion, is
-    deleted once all its topics are promoted.
+    The link is read again for the table. If that fails, the failure is only a notice, so that it
+    cannot hide the result.
+
+    This may also delete the link. A forced promotion recreates a deleted link without a source, and
+    such a link is deleted here once all its topics are promoted.
 
     Args:
         before: the link's status before the promotion.
-        is_of_all: the operator has asked for all topics of the link, so it is an error if a final
-            promotion lacks topics that the link has found meanwhile.
+        is_of_all: the operator has asked for all topics of the link. It is then an error if the
+            link has found new topics during the promotion, because those were not promoted.
     """
     after, wanted, notices, withheld = before, set(names), [], []
     try:
         after = link_status(await read_link(session.metadata, before.name))
+        # Brokers without an authorizer withhold the topics that had ACLs at the source.
         withheld = withheld_of(await session.metadata.snapshot(), names)
         if not after.source and all(row.state == "promoted" for row in after.topics):
             await session.metadata.delete_link(name=before.name)
@@ -329,7 +346,7 @@ async def _outcome(
         if row.topic in wanted and row.state != "copying"
     }
     if past_copying and not is_final:
-        # This run has changed nothing, so these topics were promoted by another.
+        # This run has changed nothing, so another run of the command has promoted these topics.
         texts = named(
             "The promotion of these topics is already final, so keep their clients away from the source",
             past_copying,
@@ -341,32 +358,22 @@ async def _outcome(
         notices.append(
             "The ACLs and quotas that the link had copied went with it; create those that the clients need."
         )
-    errors = [
-        (
-            "the promotion is final, so keep the clients away from the source, but the topics "
-            f"take no writes yet: {blocker}"
-        )
-        if is_final
-        else f"{'not ready' if is_dry_run else 'not promoted'}: {blocker}"
-        for blocker in result.blockers
-    ]
-    errors += (
-        f"the promotion is final, but only the source has {what}; stop their producer, and copy those records yourself"
-        for what in result.left_behind or ()
-    )
-    unpromoted = {row.topic for row in after.topics if row.state in ("copying", "refused")}
-    found_meanwhile = sorted(unpromoted - wanted) if is_of_all and is_final else []
-    errors += (
-        f"the promotion is final, but {text}; they take no writes here, so stop their clients and repeat the command"
-        for text in named("it lacks the topics that the link has found meanwhile", found_meanwhile)
-    )
-    errors += (f"the promotion is final, but {finding.text}" for finding in withheld if is_final)
     if result.outcome == "promoted" and result.left_behind is None:
         notices.append(_SOURCE_UNREAD)
+
+    unpromoted = {row.topic for row in after.topics if row.state in ("copying", "refused")}
+    found_meanwhile = sorted(unpromoted - wanted) if is_of_all and is_final else []
+    blocker_errors = _blocker_errors(result.blockers, is_final=is_final, is_dry_run=is_dry_run)
+    other_errors = _incompleteness_errors(result.left_behind or (), found_meanwhile)
+    if is_final:
+        other_errors += (f"the promotion is final, but {finding.text}" for finding in withheld)
+    errors = blocker_errors + other_errors
+    # A dry run that shows open items in a table does not repeat them as errors.
+    printed_errors = other_errors if is_dry_run and result.checklist else errors
+
     body = [shared.topics_table(after, [*names, *found_meanwhile]), *shared.omissions(after)]
     if is_dry_run and result.checklist is not None:
         body.append(shared.checklist_table(result.checklist))
-    # The blockers come first in `errors`. A dry run omits them if it shows open items instead.
     report = Report(
         document={
             "ok": not errors,
@@ -382,9 +389,37 @@ async def _outcome(
         },
         body=stacked(*body),
         exit_code=_INTERRUPTED if result.is_interrupted else int(bool(errors)),
-        errors=errors[len(result.blockers) :] if is_dry_run and result.checklist else errors,
+        errors=printed_errors,
     )
     return with_notices(report, notices)
+
+
+def _blocker_errors(blockers: Sequence[str], *, is_final: bool, is_dry_run: bool) -> list[str]:
+    """Returns an error for each blocker, which also says how far the promotion has got."""
+    if is_final:
+        return [
+            "the promotion is final, so keep the clients away from the source, but the topics "
+            f"take no writes yet: {blocker}"
+            for blocker in blockers
+        ]
+    return [f"{'not ready' if is_dry_run else 'not promoted'}: {blocker}" for blocker in blockers]
+
+
+def _incompleteness_errors(left_behind: Sequence[str], found_meanwhile: Sequence[str]) -> list[str]:
+    """Returns the errors for what a final promotion lacks.
+
+    `left_behind` describes the records that only the source has. `found_meanwhile` names the topics
+    that the link found after the promotion had begun.
+    """
+    errors = [
+        f"the promotion is final, but only the source has {what}; stop their producer, and copy those records yourself"
+        for what in left_behind
+    ]
+    errors += (
+        f"the promotion is final, but {text}; they take no writes here, so stop their clients and repeat the command"
+        for text in named("it lacks the topics that the link has found meanwhile", found_meanwhile)
+    )
+    return errors
 
 
 def _wait_printer() -> Callable[[Sequence[str]], None]:

@@ -4,7 +4,7 @@ A partition's *due* offset is the offset up to which this cluster should have th
 An *expected* difference is shown, but does not fail the command.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import asdict
 from functools import partial
@@ -129,11 +129,14 @@ async def verify(
             raise typer.BadParameter(
                 "it leads to another cluster than --metadata", param_hint="--target"
             )
+        # From here on, requests wait while a broker throttles this client.
         keep_to_quotas(source_cluster)
         keep_to_quotas(this_cluster)
         if GROUPS not in link.skipped:
             await groups.read_source(source_cluster, link.groups)
         copies, promoted = sorted(copying.intersection(names)), set(names) - copying
+        # A copy should reach the source's last stable offset, because the link stops at open
+        # transactions. A promoted topic gets no more records, and should have the whole log.
         due = await list_ends(source_cluster, copies, committed=True)
         await _await_copies(session, status, this_cluster, due)
         due |= await list_ends(source_cluster, promoted, committed=False)
@@ -149,20 +152,16 @@ async def verify(
                 progress=progress,
             )
         group_mismatches = await groups.compare(source_cluster, this_cluster)
-        configs, access = (
-            await compare_configs(source_cluster, this_cluster, names),
-            list[Mismatch](),
-        )
+        configs = await compare_configs(source_cluster, this_cluster, names)
         if copies and GROUPS not in link.skipped:
+            # A stale group has an offset that the link once copied, and that the source has lost
+            # or deleted since. A group that already fails the comparison is not reported twice.
             stale = await groups.find_stale(
                 source_cluster, partial(read_copied_offsets, session.metadata, found)
             )
-            group_mismatches += [
-                row
-                for row in stale
-                if row.subject
-                not in {entry.subject for entry in group_mismatches if not entry.is_expected}
-            ]
+            failed_groups = {row.subject for row in group_mismatches if not row.is_expected}
+            group_mismatches += [row for row in stale if row.subject not in failed_groups]
+        access: list[Mismatch] = []
         if ACLS not in link.skipped:
             access += await compare_acls(
                 source_cluster, this_cluster, names, {*promoted, *status.fenced}
@@ -170,19 +169,11 @@ async def verify(
         if QUOTAS not in link.skipped:
             access += await compare_quotas(source_cluster, this_cluster)
     status = link_status(await read_link(session.metadata, name))
+    # The checklist covers all copies of the link together, so it does not apply to only some.
     checklist = status.checklist if copying.issubset(names) else None
-    not_compared = [f"{kind}, because the link skips them" for kind in link.skipped]
-    not_compared += status.not_checked
-    not_compared += named(
-        "what Kafka Streams has purged here of",
-        [entry for entry in promoted if entry.endswith(PURGED)],
+    not_compared = _not_compared(
+        list(link.skipped), status, promoted, last=last, has_checklist=checklist is not None
     )
-    if last is not None:
-        not_compared.append(f"all but the last {counted(last, 'offset')} of each partition")
-    if checklist is None:
-        not_compared.append(
-            "settings and the clients' other topics, which the checklist has only for all copies of a link together"
-        )
     open_items = [item for item in checklist or () if item.kind in _LACKING]
     report = _verdict(
         results,
@@ -194,6 +185,34 @@ async def verify(
         skipped=not_compared,
     )
     return with_notices(report, [f"Not compared: {what}." for what in not_compared])
+
+
+def _not_compared(
+    skipped_kinds: Sequence[str],
+    status: LinkStatus,
+    promoted: Collection[str],
+    *,
+    last: int | None,
+    has_checklist: bool,
+) -> list[str]:
+    """Returns a phrase for each thing that the comparison has left out.
+
+    `skipped_kinds` are the link's `--skip` values, `promoted` has the compared topics that are
+    promoted, and `last` is the value of `--last`.
+    """
+    phrases = [f"{kind}, because the link skips them" for kind in skipped_kinds]
+    phrases += status.not_checked
+    phrases += named(
+        "what Kafka Streams has purged here of",
+        [topic for topic in promoted if topic.endswith(PURGED)],
+    )
+    if last is not None:
+        phrases.append(f"all but the last {counted(last, 'offset')} of each partition")
+    if not has_checklist:
+        phrases.append(
+            "settings and the clients' other topics, which the checklist has only for all copies of a link together"
+        )
+    return phrases
 
 
 async def _await_copies(
@@ -209,14 +228,21 @@ async def _await_copies(
     """
 
     async def check_topics(_: object = None) -> Results[str, None]:
-        """Maps each topic to None if it has caught up, or else to an error that causes a retry."""
+        """Maps each topic to None if it has caught up, or else to an error that causes a retry.
+
+        `retrying` passes the topics that still fail. They are ignored, and all topics are checked.
+        """
         ends = await list_ends(this_cluster, {name for name, _ in due}, committed=True)
-        topics_behind = {key[0] for key, end in due.items() if ends.get(key, 0) < end}
+        topics_behind = {
+            name for (name, number), offset in due.items() if ends.get((name, number), 0) < offset
+        }
         return {
             name: UnavailableError("behind") if name in topics_behind else None for name, _ in due
         }
 
-    if names := sorted(name for name, error in (await check_topics()).items() if error):
+    errors_by_topic = await check_topics()
+    names = sorted(name for name, error in errors_by_topic.items() if error)
+    if names:
         timeout_s = session.options.timeout_s
         promoter = Promoter(
             session.metadata,
@@ -252,7 +278,8 @@ def _verdict(
     difference_count = len(items) + sum(bool(row.difference) for row in results)
     difference_count += sum(not row.is_expected for row in (*configs, *groups, *access))
     offsets = counted(sum(row.end_offset - row.start_offset for row in results), "offset")
-    verdict = f"Both sides are the same in {offsets} and {counted(max(0, group_count - len(groups)), 'group')}."
+    equal_group_count = max(0, group_count - len(groups))
+    verdict = f"Both sides are the same in {offsets} and {counted(equal_group_count, 'group')}."
     if lag := sum(row.lag for row in results):
         verdict += f" The source has {counted(lag, 'more offset')}."
     if expected := sum(row.is_expected for row in (*groups, *access)):

@@ -203,18 +203,21 @@ async def delete(
     )
     if every and not (principal or resources):
         raise UsageError("--all needs --principal or a resource")
-    exact = replace(given, producer=producer, consumer=consumer, idempotent=idempotent)
-    named_acls = set() if every else set(exact.exact())
+    with_roles = replace(given, producer=producer, consumer=consumer, idempotent=idempotent)
+    # With `--all` the options are a filter. Otherwise they name exact ACLs, as for `create`.
+    named_acls = set() if every else set(with_roles.exact())
     async with connect(session, admin_settings(session)) as kafka:
         stored = await read_acls(kafka)
-        # Deleting a denial grants access, so `--all` deletes denials only with `--deny`.
-        to_revoke = replace(given, permission=given.permission or Permission.ALLOW)
-        to_delete = (
-            to_revoke.among(stored)
-            if every
-            else [acl for acl in stored if _with_java_host(acl) in named_acls]
-        )
-        kept_denials = sorted(set(given.among(stored)).difference(to_delete)) if every else []
+        if every:
+            # Deleting a denial grants access, so `--all` deletes denials only with `--deny`.
+            to_revoke = replace(given, permission=given.permission or Permission.ALLOW)
+            to_delete = to_revoke.among(stored)
+            kept_denials = sorted(set(given.among(stored)).difference(to_delete))
+        else:
+            # The named ACLs spell IPv6 hosts as Java does, and a stored ACL may not.
+            to_delete = [acl for acl in stored if _with_java_host(acl) in named_acls]
+            kept_denials = []
+        # Before "nothing matches" is reported, earlier deletions must have reached the bucket.
         async with absence_confirmed(kafka, dry_run=dry_run):
             if kept_denials and not to_delete:
                 raise InvalidRequestError(
@@ -285,9 +288,10 @@ def _question(
         host=host,
     )
     selection.check_principal(question.principal)
-    if resources[0][0] == ResourceType.TOPIC:
-        selection.check_topic(resources[0][1])
-    selection.check_operation(resources[0][0], question.operation)
+    kind, name = question.resource
+    if kind == ResourceType.TOPIC:
+        selection.check_topic(name)
+    selection.check_operation(kind, question.operation)
     try:
         if host is not None:
             ipaddress.ip_address(host)
@@ -309,6 +313,7 @@ def _explanation_report(question: Question, explanation: Explanation) -> Report:
     origin = f" from {question.host}" if question.host else ""
     ground = _GROUNDS[explanation.ground]
     deciding_operations = {acl.operation for acl in explanation.deciding}
+    # An ACL for another operation can decide, as Read implies Describe. The text then says so.
     is_implied = deciding_operations and deciding_operations.isdisjoint(
         (question.operation, Operation.ALL)
     )
@@ -366,13 +371,19 @@ def _selection(
     deny: bool,
     prefixed: bool,
 ) -> selection.Selection:
+    """Builds a selection from the options that `list`, `create` and `delete` share."""
     at_most_one({"--allow": allow, "--deny": deny})
+    permission = None
+    if allow:
+        permission = Permission.ALLOW
+    elif deny:
+        permission = Permission.DENY
     return selection.Selection(
         principals=list(map(selection.principal_of, principals or ())),
         resources=resources,
         operations=list(map(selection.operation_of, operations or ())),
         hosts=hosts or (),
-        permission=Permission.ALLOW if allow else Permission.DENY if deny else None,
+        permission=permission,
         prefixed=prefixed,
     )
 

@@ -105,8 +105,8 @@ async def create(
     return with_notices(
         change_report("created", "credential", columns, rows, dry_run=dry_run),
         [
-            f"The user keeps its earlier password for {credential}."
-            for credential in unchanged_mechanisms
+            f"The user keeps its earlier password for {unchanged}."
+            for unchanged in unchanged_mechanisms
         ],
     )
 
@@ -138,16 +138,15 @@ async def delete(
         users_with_credentials_left = {
             credential.user for credential in set(stored).difference(to_delete)
         }
-        # With neither flag (None), only the ACLs of users that lose their last credential matter.
-        users_to_check = {
-            True: set(names),
-            None: set(names) - users_with_credentials_left,
-            False: set(),
-        }[deletes_acls]
+        if deletes_acls is None:
+            # Without a flag, look for ACLs that would outlive their user's last credential.
+            users_to_check = set(names) - users_with_credentials_left
+        else:
+            users_to_check = set(names) if deletes_acls else set()
         grants = await read_grants(cluster, users_to_check)
         if grants and not deletes_acls:
-            # Deleting the ACLs is no safe default either: a certificate or a token may have the
-            # same name.
+            # The operator must choose. A later user could inherit ACLs that are kept, but a client
+            # with a certificate or token of the same name may still need them.
             raise InvalidRequestError(
                 f"a later user with the name of {shortened(grants[0].principal)!r} would inherit its ACLs,"
                 " so nothing was deleted; add --delete-acls or --keep-acls"
