@@ -57,15 +57,22 @@ class ApiVersionsHandler:
     """Handles ApiVersions v0 to v4."""
 
     async def __call__(self, call: Call[ApiVersionsRequest]) -> ApiVersionsResponse:
-        """Lists the supported API versions and features, and notes what the request shows of the client."""
-        error, call.client.asked_versions = ErrorCode.none, True
+        """Lists the supported API versions and features.
+
+        It also sets two flags on the connection, by which later requests recognise clients that
+        need special treatment.
+        """
+        call.client.asked_versions = True
+        error = ErrorCode.none
         if call.version >= 3:
-            name_and_version = (call.body.client_software_name, call.body.client_software_version)
-            if not all(_SOFTWARE.fullmatch(text) for text in name_and_version):
+            software_name = call.body.client_software_name
+            software_version = call.body.client_software_version
+            if not (_SOFTWARE.fullmatch(software_name) and _SOFTWARE.fullmatch(software_version)):
                 error = ErrorCode.invalid_request
-            # kafka-python logs a warning for every response with a throttle time, so it is never
-            # asked to pause for pacing.
-            call.client.may_pause &= not name_and_version[0].startswith("kafka-python")
+            # The broker paces diskless producers with throttle times. kafka-python is exempt,
+            # because it logs a warning for each one.
+            if software_name.startswith("kafka-python"):
+                call.client.may_pause = False
         return {
             "error_code": error,
             "api_keys": [
@@ -95,6 +102,7 @@ class MetadataHandler:
         self._services = services
         self._creation = creation
         self._cache = MetadataCache(services.view)
+        # A version of the view, and the result of `_idle_held_back` for that version.
         self._unlisted: tuple[int, set[int]] = (-1, set())
 
     async def __call__(self, call: Call[MetadataRequest]) -> MetadataResponse:
@@ -105,8 +113,9 @@ class MetadataHandler:
             shown: _Shown = []
             topics = await self._topics(call, shown)
             brokers = self._brokers(call.client.listener, shown)
-            # If the brokers changed meanwhile and a shown leader is not listed, start again: KafkaJS
-            # would wait five minutes for that leader.
+            # The brokers may have changed while the topics were described. If a partition then
+            # names a leader that `brokers` lacks, start again: KafkaJS would wait five minutes for
+            # that leader.
             if view.brokers is brokers_before or _lists_leaders(brokers, shown):
                 break
         return {
@@ -120,9 +129,8 @@ class MetadataHandler:
     def _brokers(self, listener: str, shown: _Shown) -> list[MetadataResponseBroker]:
         """Returns the brokers to list: the live ones on `listener`, or else this broker alone.
 
-        Idle brokers that clients may be unable to use are left out, unless they are shown as
-        leaders. The list must not be empty even if every lease has expired, because librdkafka
-        forgets the brokers that a response omits, and does not reconnect if none is left.
+        A broker is left out if it has withdrawn because clients may be unable to use it, and leads
+        nothing. A broker that this response shows as a leader is not left out.
         """
         view = self._services.view
         if unlisted := self._idle_held_back():
@@ -133,6 +141,8 @@ class MetadataHandler:
             if broker.broker_id not in unlisted
         ]
         own = view.brokers.get(self._services.config.node_id)
+        # The list must not be empty even if every lease has expired. librdkafka forgets the brokers
+        # that a response omits, and does not reconnect if none is left.
         if not any(entries) and own is not None:
             entries = [_broker_entry(own, listener)]
         return [entry for entry in entries if entry is not None]
@@ -141,21 +151,25 @@ class MetadataHandler:
         """Returns the ids of the other brokers that are held back and lead nothing.
 
         A broker is *held back* if it has withdrawn because clients may be unable to use it, for
-        example if it lacks their login. It should not be listed, since clients send some requests
-        to any listed broker, and give up if it refuses their login. The result is cached for each
-        version of the view.
+        example because it lacks their credentials. Metadata should not list such a broker: clients
+        send some requests to any listed broker, and give up if their login fails there. The result
+        is cached for each version of the view.
         """
         view = self._services.view
-        if self._unlisted[0] != view.version:
-            others = view.live_brokers(but=self._services.config.node_id)
-            working = serving(view.brokers.values(), coordinated=False)
-            idle = [broker for broker in others if broker.is_held_back and broker not in working]
-            ids = {broker.broker_id for broker in idle}
-            if not all(broker.is_stateless for broker in idle):
-                for topic in view.topics.values():
-                    ids.difference_update(info.leader for info in topic.partitions)
-            self._unlisted = view.version, ids
-        return self._unlisted[1]
+        cached_version, cached_ids = self._unlisted
+        if cached_version == view.version:
+            return cached_ids
+        others = view.live_brokers(but=self._services.config.node_id)
+        # If every broker has withdrawn, all of them count as working.
+        working = serving(view.brokers.values(), coordinated=False)
+        held_back = [broker for broker in others if broker.is_held_back and broker not in working]
+        ids = {broker.broker_id for broker in held_back}
+        # Remove the leaders. This scan of all partitions is made only for brokers with disks.
+        if not all(broker.is_stateless for broker in held_back):
+            for topic in view.topics.values():
+                ids.difference_update(info.leader for info in topic.partitions)
+        self._unlisted = view.version, ids
+        return ids
 
     async def _topics(
         self, call: Call[MetadataRequest], shown: _Shown
@@ -169,7 +183,8 @@ class MetadataHandler:
         if requested is None or (call.version == 0 and not requested):
             return await self._describe_all(call, allows, shown)
         errors: dict[str, ErrorCode] = {}
-        if (wait_for_topics := self._services.wait_for_topics) is not None:
+        wait_for_topics = self._services.wait_for_topics
+        if wait_for_topics is not None:  # This is a read replica.
             missing = await self._missing(call)
             await wait_for_topics(list(filter(allows, missing[: AUTO_CREATED_TOPICS.most])))
         elif self._services.config.auto_create_topics and call.body.allow_auto_topic_creation:
@@ -201,12 +216,14 @@ class MetadataHandler:
         missing: list[str] = []
 
         def note(requested: MetadataRequestTopic) -> None:
-            # Creating Kafka's metadata log would be refused, but Kafka reports it as unknown.
-            if not (name := requested.name) or name == KRAFT_LOG:
+            name = requested.name
+            # Kafka reports its metadata log as an unknown topic. An attempt to create that log
+            # would give another error, so it does not count as missing.
+            if not name or name == KRAFT_LOG:
                 return
-            if self._services.find_topic(requested.topic_key) is None and not check_topic_name(
-                name
-            ):
+            is_unknown = self._services.find_topic(requested.topic_key) is None
+            # `check_topic_name` returns why a name is invalid, or None.
+            if is_unknown and not check_topic_name(name):
                 missing.append(name)
 
         await call.pace.map(note, call.body.topics or ())
@@ -268,7 +285,8 @@ class DescribeTopicPartitionsHandler(ApiHandler):
         first_topic, first_index = (
             (cursor.topic_name, cursor.partition_index) if cursor else ("", 0)
         )
-        if first_index < 0 or (cursor and requested_names and first_topic not in requested_names):
+        is_cursor_unrequested = cursor and requested_names and first_topic not in requested_names
+        if first_index < 0 or is_cursor_unrequested:
             return {
                 "topics": [
                     _failed_topic(name, ErrorCode.invalid_request) for name in requested_names
@@ -277,7 +295,8 @@ class DescribeTopicPartitionsHandler(ApiHandler):
         limit = self._services.config.max_described_partitions
         remaining_partitions = max(1, min(call.body.response_partition_limit, limit))
         topics: list[DescribeTopicPartitionsResponseTopic] = []
-        for name in sorted(name for name in requested_names or view.topics if name >= first_topic):
+        names = requested_names or view.topics  # A request without names asks for all topics.
+        for name in sorted(name for name in names if name >= first_topic):
             await call.pace.pause()
             if call.allows_topic is not None and not call.allows_topic(name):
                 continue
@@ -287,6 +306,7 @@ class DescribeTopicPartitionsHandler(ApiHandler):
                 continue
             start = first_index if name == first_topic else 0
             page = topic.partitions[start : start + remaining_partitions]
+            # If the page is already full, this topic only supplies the next cursor.
             if remaining_partitions:
                 topics.append(self._describe(topic, page, call.client.listener))
             if start + remaining_partitions < len(topic.partitions):

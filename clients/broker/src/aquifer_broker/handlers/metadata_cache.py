@@ -70,7 +70,9 @@ class MetadataCache:
         self._view = view
         self._max_bytes = max_bytes
         self._size_bytes = 0
+        # Topic id -> audience -> description. The least recently used topic comes first.
         self._topics: OrderedDict[KafkaUuid, dict[_Audience, DescribedPartitions]] = OrderedDict()
+        # Listener -> the last comparison of two states of the brokers, which all topics share.
         self._broker_changes: dict[str, BrokerChange] = {}
         view.on_change(self._forget_deleted)
 
@@ -83,6 +85,7 @@ class MetadataCache:
             self._topics.move_to_end(topic.topic_id)
             return cached
         described = await self._describe(topic, call, cached)
+        # The topic may have been deleted during the await.
         if self._view.topic_by_id(topic.topic_id) is not None:
             self._keep(audience, described)
         return described
@@ -98,6 +101,7 @@ class MetadataCache:
         is_current = self._is_current_predicate(topic, known, listener)
 
         def describe(index: int) -> tuple[bytes, int]:
+            """Returns a partition's encoded entry and the leader that the entry shows."""
             if known is not None and is_current(index):
                 start, end = known.bounds[index : index + 2]
                 return known.encoded[start:end], known.leaders[index]
@@ -126,7 +130,9 @@ class MetadataCache:
         """
         if cached is None or cached.topic.configs != topic.configs:
             return lambda _: False
-        cached_partitions, is_placed_anew = cached.topic.partitions, None
+        cached_partitions = cached.topic.partitions
+        # Tests whether a change of brokers affects a partition; None if the brokers are the same.
+        is_placed_anew = None
         if cached.brokers is not self._view.brokers:
             change = self._broker_change(cached.brokers, listener)
             is_placed_anew = kind_of(topic.configs).is_placed_anew(change, topic)

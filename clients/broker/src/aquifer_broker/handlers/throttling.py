@@ -34,8 +34,9 @@ def throttled_produce(
 ) -> Handler[ProduceRequest, ProduceAnswer]:
     """Wraps the Produce handler in the client's quota.
 
-    A request is counted whole when it starts, so that the requests pipelined behind it are held
-    back. A throttled request's records are still stored; only its response gets a throttle time.
+    A request's size is charged to the quota before the request is handled, so that throttling also
+    holds back the requests pipelined behind it. A throttled request's records are still stored;
+    only its response gets a throttle time.
     """
     limiter = services.quotas.produce
 
@@ -66,13 +67,17 @@ def throttled_fetch(
     async def serve(call: Call[FetchRequest]) -> FetchResponse:
         if (usage := _usage(services, limiter, call)) is None:
             return await handler(call)
-        if not (throttle_ms := _throttle(call, usage)):
+        throttle_ms = _throttle(call, usage)
+        if not throttle_ms:
             answer = await handler(_within_allowance(call, usage))
-            if not (size_bytes := _record_bytes(answer)):
+            size_bytes = _record_bytes(answer)
+            if not size_bytes:
                 return answer
-            # During the wait the quota may have changed, or other connections may have used it up.
+            # While the fetch waited for records, the quota may have changed, or other connections
+            # may have used it up. The records are sent only if the client is still within it.
             usage = _usage(services, limiter, call)
-            if not (throttle_ms := _throttle(call, usage)):
+            throttle_ms = _throttle(call, usage)
+            if not throttle_ms:
                 if usage is not None:
                     usage.record(size_bytes)
                 return answer

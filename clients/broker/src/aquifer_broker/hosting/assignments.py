@@ -45,11 +45,11 @@ class Assignments:
     def may_act(self, info: PartitionInfo) -> bool:
         """Whether this process may take the role that a partition's state gives to this broker.
 
-        Until the view has this process's registration, the roles are those of the broker's previous
-        process, whose log may be lost. The exception is a partition's only replica, if the view has
-        no registration of this broker at all.
+        After a restart, the view still gives this broker the roles of its previous process, whose
+        log may be lost. So this process waits until the view shows its own registration. It need
+        not wait if it is the partition's only replica and the view knows no previous process.
         """
-        if self._view.is_replaced:
+        if self._view.is_replaced:  # Another process has taken this broker's id.
             return False
         is_registered = self._view.broker_epoch >= 0
         is_first_process_of_only_replica = (

@@ -67,18 +67,21 @@ class AwaitedLogs:
         self.asked(topic_id_partition)
 
     async def confirm(self, awaited: AwaitedLog) -> None:
-        """Ends the wait of a log that has every record that remote storage has. Idempotent.
+        """Lets an awaited log go online, once it has every record that remote storage has.
 
         The log's topic is queued for the reconciler, which then lets the replica lead or follow.
+        Idempotent.
 
         Raises:
             LogStorageError: The log's log dir failed.
         """
         await awaited.log.confirm_records()
         if awaited.is_leader:
+            # Without this, a recovering leader's log would be awaited again in the same epoch.
             awaited.log.checked_epoch = awaited.leader_epoch
         partition = awaited.topic_id_partition
         if partition in self._logs:
+            # Callers of `wait_settled` must go on waiting until the reconciler has run again.
             self._backlog.settled.clear()
             self.discard(partition)
             self._backlog.forget_applied(partition)

@@ -28,9 +28,9 @@ type DuePartitions = dict[TopicKey, set[int] | None]
 class Backlog:
     """Keeps the work for a change of the cluster in proportion to that change.
 
-    A partition is *due* from the moment when something about it may have changed until the
-    reconciler takes it. It is *applied* once it is hosted as one state and one config require. The
-    reconciler skips a due partition that is applied with its current state and config.
+    A partition is *due* while it is queued here for the reconciler, because something about it may
+    have changed. Once the reconciler has hosted a partition, the state and config that it used are
+    recorded as *applied*. The reconciler skips a due partition if both are still the same.
 
     Attributes:
         settled: Is cleared by a change that callers may wait for, and set once nothing is due.
@@ -76,10 +76,11 @@ class Backlog:
     def take(self, *, urgent_first: bool) -> DuePartitions:
         """Removes and returns the due partitions.
 
-        With `urgent_first`, only the `urgent_topics` are taken, unless there are none. Because they
-        are removed at once, a topic that changes while the caller applies it becomes due again.
+        With `urgent_first`, only the topics for which a client may be waiting are taken, if there
+        are any. A topic that changes while the caller works on it becomes due again.
         """
-        topics = (urgent_first and self.urgent_topics()) or list(self._due)
+        urgent = self.urgent_topics() if urgent_first else []
+        topics = urgent or list(self._due)
         return {topic: self._due.pop(topic) for topic in topics}
 
     def is_applied(

@@ -36,7 +36,8 @@ class CoordinatedPartition(Partition):
         The home leads only once the journal has recorded its leader epoch, so that later batches
         carry that epoch.
         """
-        if may_lead and self.is_assigned_leader and self.joined_epoch == self.leader_epoch:
+        is_epoch_recorded = self.joined_epoch == self.leader_epoch
+        if may_lead and self.is_assigned_leader and is_epoch_recorded:
             if not self.is_leader:
                 self.log.begin_epoch(self.leader_epoch)
                 self.epoch_start_offset = self.log.log_end_offset
@@ -50,8 +51,8 @@ class CoordinatedPartition(Partition):
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
         """Returns the epoch and end offset with which to answer OffsetForLeaderEpoch.
 
-        A READER does not know where epochs without records begin, so it reports its log end for an
-        epoch after the latest one in its log.
+        A READER learns of epochs only from batches, so it does not know an epoch that has no
+        records yet. For such an epoch, which is newer than its last batch, it reports its log end.
         """
         if self.role is Role.READER and 0 <= epoch <= self.leader_epoch:
             latest = self.log.latest_epoch
@@ -77,8 +78,11 @@ class CoordinatedPartition(Partition):
         if consumer.is_like_kafkajs and not has_epoch:
             # KafkaJS would wait five minutes for a preferred replica that has left the cluster.
             return None
-        # A consumer that is out of range elsewhere returns here, and must be told so.
-        if not self.is_assigned_leader or consumer.has_zone or offset > self.log.log_end_offset:
+        # Only the home redirects. Metadata already routes a consumer whose client id names a zone.
+        may_redirect = self.is_assigned_leader and not consumer.has_zone
+        # A consumer whose offset is out of range on the rack's broker returns to the home, which
+        # must report that error instead of redirecting the consumer again.
+        if not may_redirect or offset > self.log.log_end_offset:
             return None
         topic = self.topic_id_partition.topic
         rack_broker = zone_broker(topic, self.info, consumer.tail_brokers)
@@ -86,11 +90,14 @@ class CoordinatedPartition(Partition):
             return None
         is_listed = rack_broker in consumer.shown_replicas(topic, self.info)
         if not is_listed and consumer.has_declined(self.topic_id_partition):
+            # The consumer was sent to the unlisted broker before, and did not go.
             self.crossed_zones_s = time.monotonic()
             return None
         if not has_epoch:
-            # A consumer that comes back may not know `rack_broker` yet, and only an error makes it
-            # refresh its metadata. The toggle alternates between a redirect and that error.
+            # If this consumer comes back after a redirect, it may not know `rack_broker` yet, and
+            # only an error makes it refresh its metadata. So its fetches get a redirect and an
+            # error in turn: `^=` adds the partition to the set on one fetch, and removes it on the
+            # next.
             consumer.client.redirected ^= {self.topic_id_partition}
             if self.topic_id_partition not in consumer.client.redirected:
                 return ErrorCode.not_leader_or_follower

@@ -67,6 +67,8 @@ class Demand:
         """
         if self._catch_up_followed is None:
             return set()
+        # The tails of linked partitions follow the segments that a link copies. The other tails
+        # follow the journal or, in a read replica, the source cluster.
         followed: set[TopicIdPartition] = set()
         linked: set[TopicIdPartition] = set()
         for name, numbers in topics:
@@ -74,12 +76,16 @@ class Demand:
             if topic is None or (kind := LogKind.of_topic(topic.configs)) is LogKind.REPLICA:
                 continue
             partitions = [topic.id_of(number) for number in set(numbers) if topic.partition(number)]
-            (linked if kind is LogKind.LINKED else followed).update(partitions)
+            if kind is LogKind.LINKED:
+                linked.update(partitions)
+            else:
+                followed.update(partitions)
             if kind is not LogKind.READ_ONLY:  # A read replica's follower opens its own tails.
                 for partition in partitions:
                     self._keep_or_open(partition)
         behind = list(await self._catch_up_followed(followed)) if followed else []
         if linked:
+            # Until their follower has registered, all linked partitions count as behind.
             behind += await self._catch_up_linked(linked) if self._catch_up_linked else linked
         return {(partition.topic, partition.partition) for partition in behind}
 

@@ -32,13 +32,16 @@ class GivenUpLogs:
     def accept_loss(
         self, partition: TopicIdPartition, info: PartitionInfo, presence: Presence
     ) -> bool:
-        """Lets a given-up log be opened again if its replica has moved away or is needed again.
+        """Tells the log manager to stop refusing a given-up log, if an empty log can do no harm.
 
-        An offline replica is needed again once its topic is no longer hidden. Returns True only if
-        the log manager had been refusing the log and this call ended that.
+        That is so if the replica has moved to another broker. It is also so if the cluster knows
+        the replica as offline, and needs it again because its topic was restored from the trash.
+
+        Returns True only if the log had been refused until this call.
         """
         has_moved = self._node_id not in info.replicas
-        is_needed_again = self._node_id in info.offline_replicas and presence.has_clients
+        is_restored = presence.has_clients
+        is_needed_again = self._node_id in info.offline_replicas and is_restored
         return (has_moved or is_needed_again) and self._logs.accept_loss(partition)
 
     async def begin_again_if_room(

@@ -62,7 +62,10 @@ class HostedPartitions:
         self._assignments = assignments
         self._backlog = backlog
         self._logs = logs
+        # Slot and partition number -> partition.
         self._hosted: dict[_Key, Partition] = {}
+        # The part of `_hosted` that needs periodic work: the live topics and the tiered hidden
+        # ones.
         self._tended: dict[_Key, Partition] = {}
         self._listeners: list[LeadershipListener] = []
         self._role_listeners: list[Callable[[Partition], None]] = []
@@ -155,6 +158,7 @@ class HostedPartitions:
         topic_info = self._view.topic(topic)
         if topic_info is None or (info := topic_info.partition(partition)) is None:
             return ErrorCode.unknown_topic_or_partition
+        # A replica whose log is missing or offline is a storage error.
         recorded_log_dir = info.directories.get(self._assignments.node_id)
         is_replicated = kind_of(topic_info.configs).is_replicated
         if is_replicated and self._logs.lacks(topic_info.id_of(partition), recorded_log_dir):
@@ -182,12 +186,17 @@ class HostedPartitions:
     async def wait_settled(self, timeout_s: float) -> bool:
         """Waits until this broker hosts what it can of the current view. Returns False on timeout.
 
-        The wait ends once the reconciler has applied the view, remote storage has been queried for
-        each awaited log, and each recovering leader whose log has been checked has begun to lead.
+        The wait ends when three things hold:
+
+        - The reconciler has no work left.
+        - Remote storage has been queried for each log in `awaited`.
+        - Each recovering leader here that has checked its log has begun to lead.
         """
         try:
             async with asyncio.timeout(timeout_s):
                 await self._backlog.settled.wait()
+                # `wait_asked` returns True if it had to wait. A query or the end of a recovery can
+                # give the reconciler new work, so all conditions are then checked again.
                 while await self.awaited.wait_asked() or self._has_unreported_recovery():
                     await self._view.wait_until(
                         lambda: not self._has_unreported_recovery(), timeout_s
@@ -228,6 +237,7 @@ class HostedPartitions:
         presence = hosted.log.config.presence
         key = _key_of(hosted.topic_id_partition, presence)
         self._hosted[key] = hosted
+        # A hidden topic needs periodic work only if it is tiered.
         if presence.has_clients or hosted.log.tiering_enabled:
             self._tended[key] = hosted
         return hosted
@@ -260,8 +270,8 @@ class HostedPartitions:
     def notify_role_changed(self, hosted: Partition) -> None:
         """Handles a change of a partition's role or leader epoch, and calls the role listeners.
 
-        The reconciler will not skip the partition next time. A partition that leads or follows is
-        no longer awaited.
+        It makes the reconciler look at the partition afresh when the partition is next queued. A
+        partition that leads or follows is also removed from `awaited`.
         """
         self._backlog.forget_applied(hosted.topic_id_partition)
         if hosted.role in (Role.LEADER, Role.FOLLOWER):

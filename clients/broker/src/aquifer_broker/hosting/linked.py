@@ -21,14 +21,19 @@ class LinkedPartition(CoordinatedPartition):
 
         The home leads so that its manager merges, compacts and deletes the segments.
         """
-        leads = may_lead and self.is_assigned_leader
-        self._become(Role.INACTIVE if not self.is_ready else Role.LEADER if leads else Role.READER)
+        if not self.is_ready:
+            self._become(Role.INACTIVE)
+        elif may_lead and self.is_assigned_leader:
+            self._become(Role.LEADER)
+        else:
+            self._become(Role.READER)
 
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
         """Returns the epoch and end offset with which to answer OffsetForLeaderEpoch.
 
         The last copied epoch and all later ones have no end yet and get `LONG_MAX`, so a consumer
-        that is ahead of the copied records keeps its position.
+        that is ahead of the copied records keeps its position. An empty log gives `LONG_MAX` for
+        every epoch.
         """
         latest = self.log.latest_epoch
         if (

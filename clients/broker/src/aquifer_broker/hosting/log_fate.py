@@ -41,9 +41,9 @@ def fate_of_log(
         is_assigned: This broker is among the partition's replicas.
         is_demanded: A request waits for a tail of the partition on this broker.
     """
-    # A tail stays even if the partition's home moves away. The component that fills the tail
-    # discards it once it is idle.
-    has_readers = required is not LogKind.REPLICA and (is_demanded or held is required)
-    if not (is_assigned or has_readers):
+    # Any broker may serve readers from a tail. So a tail that is demanded or already open stays
+    # without an assignment, and the component that fills it discards it once it is idle.
+    needs_tail = required is not LogKind.REPLICA and (is_demanded or held is required)
+    if not (is_assigned or needs_tail):
         return LogFate.DELETE
     return LogFate.KEEP if held in (None, required) else LogFate.REPLACE

@@ -113,9 +113,11 @@ class Partition(ABC):
         self.log = log
         self.info = info
         self.role = Role.INACTIVE
+        # The log end at the time when this broker became the leader; -1 before that.
         self.epoch_start_offset = -1
         self.was_read = False
         self._context = context
+        # The last state from the metadata watch. After an ISR change, `info` can be newer.
         self._last_watched = info
         self._waiters = waiters
 
@@ -174,7 +176,8 @@ class Partition(ABC):
 
         The response to an ISR change can bring a state before the watch does.
         """
-        # The watch itself goes backwards only when the database was restored or rebuilt.
+        # The watch's own states get older only if the database was restored or rebuilt. The older
+        # state is then the valid one.
         was_reset = version_of(info) < version_of(self._last_watched)
         self._last_watched = info
         if was_reset:

@@ -38,17 +38,23 @@ class ReadOnlyPartition(CoordinatedPartition):
         self.checked_epoch: int | None = None
 
     def follow(self, tiered: SourceRange, end: TieredEnd) -> None:
-        """Updates the log to the source's tiered range and to the state at the end of that range.
+        """Updates the log to what the source has tiered, and may make the partition stop serving.
 
-        Clients must check their positions for truncation if the source has a new epoch, or if its
-        lineage differs from the one served so far. `epoch_floor` then rises above the current
-        leader epoch. The partition stops serving whenever its leader epoch is below `epoch_floor`.
+        If the source has a new epoch, or its lineage differs from the one served so far, records
+        that clients have read may be gone. Clients check for truncation only when the leader epoch
+        rises. So `epoch_floor` is raised above the current leader epoch, and the partition stops
+        serving until it gets a leader epoch that high.
+
+        Args:
+            tiered: The offsets that the source has tiered.
+            end: The state of the source's log at the end of those offsets, with its lineage.
         """
         log = self.log
         self.source.follow(tiered, end.lineage)
         newest_epoch = self.source.newest_epoch
         clients_must_check = self.checked_epoch not in (None, newest_epoch)
         if end.lineage and (served_lineage := log.leader_epochs.entries):
+            # Compare the two lineages over the offsets that both cover.
             first_offset = max(
                 tiered.start_offset, log.log_start_offset, end.lineage[0].start_offset
             )

@@ -71,7 +71,7 @@ class Reconciler:
         logs: LogManager,
         defaults: LogConfig,
     ) -> None:
-        """Follows the changes of `view` from now on. `apply_all` opens what the view has already."""
+        """Subscribes to the changes of `view`. `apply_all` opens its existing partitions."""
         self._view = view
         self._assignments = assignments
         self._partitions = partitions
@@ -148,10 +148,11 @@ class Reconciler:
     # The second step, which runs in the loop.
 
     async def _apply(self) -> None:
-        """Works until no topic has to vacate its slot and no partition is due.
+        """Empties the two queues: first the topics that have vacated their slots, then the backlog.
 
-        Hidden topics give way to urgent ones, but for at most `_HIDDEN_WAIT_S` at a time. After a
-        failure, the topics in progress become due again.
+        Live topics are applied before hidden ones. So that hidden topics do not starve, once every
+        `_HIDDEN_WAIT_S` all due topics are applied without that preference. After a failure, the
+        topics in progress become due again.
         """
         hidden_deadline_s = self._now_s() + _HIDDEN_WAIT_S
         while self._vacated or not self._backlog.is_empty():
@@ -174,8 +175,9 @@ class Reconciler:
         topic = self._vacated[0]
         await _for_each(_partitions_of(topic), self._vacate)
         self._vacated.pop(0)
-        # The topic may be in the view again, and the logs just closed may have been opened for it.
-        # Making it due, both as a live and as a hidden topic, reopens them.
+        # The view may still have the topic, for example as a hidden or a restored one, and then
+        # needs the logs that were just closed. Queueing the topic under both presences reopens
+        # them.
         self._backlog.add_topics(TopicKey(presence, topic.topic_id) for presence in (LIVE, DELETED))
         await asyncio.sleep(0)
 
@@ -190,13 +192,15 @@ class Reconciler:
     async def _apply_topics(self, due: DuePartitions, *, may_postpone: bool) -> None:
         """Applies the due partitions.
 
-        With `may_postpone`, it stops at a hidden partition if urgent work has arrived, and makes
-        all topics of `due` due again.
+        With `may_postpone`, hidden partitions give way to urgent work that arrives meanwhile. The
+        call then ends early, and puts all topics of `due` back into the backlog.
         """
 
         def until_postponed() -> Iterator[tuple[TopicIdPartition, LogConfig]]:
+            """Yields the due partitions with their configs, until a hidden one has to give way."""
             for partition, config in self._configure(due):
-                may_wait = may_postpone and not config.presence.has_clients
+                is_hidden = not config.presence.has_clients
+                may_wait = may_postpone and is_hidden
                 if may_wait and (self._vacated or self._backlog.urgent_topics()):
                     self._backlog.add_topics(due)
                     return
@@ -205,11 +209,14 @@ class Reconciler:
         await _for_each(until_postponed(), lambda pair: self._apply_partition(*pair))
 
     def _configure(self, due: DuePartitions) -> Iterator[tuple[TopicIdPartition, LogConfig]]:
-        """Gives each topic's open logs the current config, and yields its due partitions with it."""
+        """Yields each due partition with its topic's current log config.
+
+        As a side effect, it applies that config to the topic's logs that are already open.
+        """
         for (presence, topic_id), numbers in due.items():
             topic = self._view.hosted_topic(topic_id)
             if topic is None or presence_of(topic) is not presence:
-                continue
+                continue  # The topic was deleted, hidden or restored after it was queued.
             if is_replica_topic(topic.configs):
                 continue  # A read replica's follower opens its partitions.
             if not presence.has_clients and is_being_copied(topic.configs):
@@ -240,6 +247,7 @@ class Reconciler:
         if self._has_changed_kind(partition, config):
             return  # The conversion or promotion has made the partition due again.
         self._backlog.forget_applied(partition)
+        # If the broker's trash has given up this log, it may be allowed to begin again, empty.
         self._given_up.accept_loss(partition, info, config.presence)
         fate = fate_of_log(
             held=self._held_kind(partition, config.presence),
@@ -247,6 +255,7 @@ class Reconciler:
             is_assigned=self._assignments.node_id in info.replicas,
             is_demanded=partition in self._partitions.demand,
         )
+        # REPLACE takes both steps.
         if fate is not LogFate.KEEP:
             await self._delete(partition)
         if fate is not LogFate.DELETE:
@@ -285,8 +294,9 @@ class Reconciler:
                 self._backlog.note_applied(partition, info, config)
         except LogStorageError as error:
             logger.warning("partition_offline", partition=str(partition), error=str(error))
-            # The error may be the refusal of a log that the trash has given up. If the replica is
-            # offline already, no change of the cluster will bring another attempt, so retry here.
+            # The log manager also raises this error for a log that the trash has given up. If the
+            # cluster already knows the replica as offline, no change of the view will trigger
+            # another attempt. So if the log may begin again, the partition is queued here.
             if self._given_up.accept_loss(partition, info, config.presence):
                 self._backlog.retry(partition, config.presence)
 
@@ -300,7 +310,7 @@ def _partitions_of(topic: TopicInfo) -> Iterator[TopicIdPartition]:
 
 
 async def _for_each[T](items: Iterator[T], apply: Callable[[T], Awaitable[None]]) -> None:
-    """Applies a function to the items, `_CONCURRENT_LOGS` at a time."""
+    """Applies a function to the items, with `_CONCURRENT_LOGS` workers that share the iterator."""
 
     async def work() -> None:
         for count, item in enumerate(items, 1):

@@ -94,13 +94,19 @@ class Replica(Partition):
     def __init__(self, log: PartitionLog, info: PartitionInfo, context: PartitionContext) -> None:
         super().__init__(log, info, context, LogWaiters())
         self.is_sealed = False
+        # Whether the start offset of the current leader epoch is on disk.
         self._is_epoch_start_saved = False
         self._followers: dict[int, Follower] = {}
+        # The ISR change in flight, and the earliest time for the next one after a failure.
         self._proposal: IsrChange | None = None
         self._next_proposal_s = -inf
+        # The log end as of the last notification from the log.
         self._known_end_offset = log.log_end_offset
+        # The callback of each append that waits for replication -> the append's last offset.
         self._pending_acks: dict[OnCommit, int] = {}
+        # No offset in `_pending_acks` is below this one.
         self._lowest_pending_offset = inf
+        # The offset after the last record that was acknowledged before its replication (acks=1).
         self._acknowledged_end = 0
         self._unsubscribe = log.subscribe(self._on_log_moved)
 
@@ -244,8 +250,11 @@ class Replica(Partition):
         """
 
         def admit() -> None:
+            """Raises if the append is not allowed. The log calls it just before the write."""
             if not self.leads_in(leader_epoch):
                 raise NotLeaderError(f"this broker no longer leads {self.topic_id_partition}")
+            # A sealed partition refuses clients. It still takes transaction markers until no
+            # transaction is open, which is when the last stable offset reaches the log end.
             if self.is_sealed and (
                 origin is AppendOrigin.CLIENT
                 or self.log.last_stable_offset == self.log.log_end_offset
@@ -262,10 +271,11 @@ class Replica(Partition):
         return await self.log.append(records, leader_epoch=leader_epoch, origin=origin, admit=admit)
 
     def acknowledge_early(self, last_offset: int) -> bool:
-        """Returns whether an append with acks=1 may be acknowledged at once, and records it if so.
+        """Records an append with acks=1 as acknowledged and returns True, unless it must wait.
 
-        While this broker withdraws, a follower that lacks the append may take over. The result is
-        then False, and the caller must wait for `on_commit`.
+        While this broker withdraws, an in-sync follower may take over although it lacks the append.
+        So if the ISR has a follower, or is about to get one, the result is then False, and the
+        caller must wait for `on_commit`.
         """
         if self._context.is_withdrawing():
             now_s = self._context.now_s()
@@ -273,7 +283,10 @@ class Replica(Partition):
                 now_s < follower.joining_until_s for follower in self._followers.values()
             )
             is_only_isr_member = self.is_leader and len(self.maximal_isr) == 1
-            if not is_only_isr_member or (has_joining_follower and not self.is_under_min_isr):
+            if not is_only_isr_member:
+                return False
+            # Below the minimum ISR nothing is committed, so `on_commit` would only fail the append.
+            if has_joining_follower and not self.is_under_min_isr:
                 return False
         self._acknowledged_end = max(self._acknowledged_end, last_offset + 1)
         return True
@@ -328,6 +341,8 @@ class Replica(Partition):
         if broker_epoch < follower.broker_epoch:
             return
         now_s, end_offset = self._context.now_s(), self.log.log_end_offset
+        # As in Kafka, a follower that has what the leader had at its previous fetch counts as
+        # having been caught up at the time of that fetch.
         keeps_up = fetch_offset >= follower.leader_end_at_last_fetch
         if fetch_offset >= end_offset:
             follower.caught_up_s = now_s
@@ -337,17 +352,24 @@ class Replica(Partition):
         follower.broker_epoch, follower.is_synced = broker_epoch, is_synced
         follower.log_end_offset, follower.log_start_offset = fetch_offset, log_start_offset
         follower.last_fetch_s, follower.leader_end_at_last_fetch = now_s, end_offset
+
+        # A follower outside the ISR may join it, if the fetch comes from its broker's live process.
         if replica_id not in self.info.isr and self._live_epoch(replica_id) == broker_epoch:
+            # It needs every record that may be committed, also by the previous leader.
             has_committed = fetch_offset >= max(self.log.high_watermark, self.epoch_start_offset)
             if is_synced and has_committed and not self._holds_up_withdrawal(follower):
                 follower.caught_up_s = now_s
                 self._propose((*self.info.isr, replica_id))
             elif keeps_up:
-                # Under steady writes, the follower reaches the high watermark only if the high
-                # watermark waits for it.
+                # Under steady writes, the follower would stay one fetch behind the high watermark
+                # and never join. So the high watermark waits for it for a short time.
                 follower.joining_until_s = now_s + _JOIN_WINDOW_S
+
         if fetch_offset != end_offset or not is_synced:
+            # The follower lags, so the periodic checks must not skip this replica.
             self._waiters.note_change()
+        # A move of the high watermark wakes the waiters by itself. They must also be woken if the
+        # follower's log start has moved, since that can change the low watermark.
         if not self._advance_high_watermark() and start_moved:
             self._waiters.wake()
 
@@ -371,27 +393,24 @@ class Replica(Partition):
     def check_followers(self, cut_off: Collection[int] = ()) -> None:
         """Proposes an ISR without the followers that have lagged for too long. Called periodically.
 
-        The limit is `replica.lag.time.max.ms`. It is only `_CUT_OFF_LAG_S` for a follower that
-        holds up a withdrawal or is in `cut_off`, the brokers that have withdrawn because they
-        cannot reach this one.
+        The limit is `replica.lag.time.max.ms`. The much shorter `_CUT_OFF_LAG_S` applies to a
+        follower in `cut_off`, and to one that holds up this broker's withdrawal.
+
+        Args:
+            cut_off: The brokers that have withdrawn because they cannot reach this one.
         """
         if not self._followers:
             return
         now_s = self._context.now_s()
-        lag_limit_s = now_s - self._context.max_lag_s
         isr = self.info.isr
-        lagging = [
-            broker_id
-            for broker_id, follower in self._followers.items()
-            if (follower.log_end_offset != self._known_end_offset or not follower.is_synced)
-            and follower.caught_up_s
-            < (
-                now_s - _CUT_OFF_LAG_S
-                if broker_id in cut_off or self._holds_up_withdrawal(follower)
-                else lag_limit_s
-            )
-            and broker_id in isr
-        ]
+        lagging: list[int] = []
+        for broker_id, follower in self._followers.items():
+            if follower.log_end_offset == self._known_end_offset and follower.is_synced:
+                continue  # It has the whole log, however long ago it fetched.
+            is_urgent = broker_id in cut_off or self._holds_up_withdrawal(follower)
+            max_lag_s = _CUT_OFF_LAG_S if is_urgent else self._context.max_lag_s
+            if follower.caught_up_s < now_s - max_lag_s and broker_id in isr:
+                lagging.append(broker_id)
         if lagging:
             self._propose(tuple(member for member in isr if member not in lagging))
         self._advance_high_watermark()
@@ -459,9 +478,13 @@ class Replica(Partition):
         self._context.submit_isr(change, partial(self._on_isr_result, change))
 
     def _on_isr_result(self, change: IsrChange, result: PartitionResult) -> None:
-        """Adopts the state that a proposal returned or, if that is not newer, delays the next one."""
+        """Handles the metadata service's answer to a proposed ISR change.
+
+        If the answer has a newer state of the partition, the replica adopts that state. Otherwise
+        the proposal has failed, and the next proposal is delayed by `_ISR_RETRY_S`.
+        """
         if change is not self._proposal:
-            return
+            return  # A change of the partition's state or role has made the proposal obsolete.
         self._proposal = None
         if result.partition is not None and version_of(result.partition) > version_of(self.info):
             self._adopt(result.partition)
@@ -484,8 +507,8 @@ class Replica(Partition):
     def _advance_high_watermark(self) -> bool:
         """Raises a leader's high watermark as far as its followers allow. Returns whether it moved.
 
-        It waits for the maximal ISR and for followers that are about to join the ISR. If one of
-        those is not synced, the high watermark stays.
+        The new high watermark is the lowest log end among the maximal ISR and the followers that
+        are about to join the ISR. If any of those followers is not synced, it does not move.
         """
         log = self.log
         current, candidate = log.high_watermark, log.log_end_offset
@@ -523,6 +546,7 @@ class Replica(Partition):
 
         If the ISR is below `min.insync.replicas`, all pending appends fail instead.
         """
+        # Every pending append whose last offset is below `bound` gets `outcome`.
         if self.is_under_min_isr:
             bound, outcome = inf, ErrorCode.not_enough_replicas_after_append
         else:
@@ -532,5 +556,6 @@ class Replica(Partition):
         self._lowest_pending_offset = bound
         completed = [callback for callback, offset in self._pending_acks.items() if offset < bound]
         for callback in completed:
+            # An earlier callback may have cancelled this one.
             if self._pending_acks.pop(callback, None) is not None:
                 callback(outcome)

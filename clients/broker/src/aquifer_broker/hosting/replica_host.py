@@ -48,13 +48,14 @@ class ReplicaHost:
         context: PartitionContext,
         has_remote_storage: bool,
     ) -> None:
-        """Without remote storage, no log is awaited."""
+        """Creates the host. Unless `has_remote_storage` is set, no log is ever awaited."""
         self._node_id = assignments.node_id
         self._assignments = assignments
         self._partitions = partitions
         self._logs = logs
         self._context = context
         self._has_remote_storage = has_remote_storage
+        # The partitions that had a replica on this broker when this process started.
         self._assigned_at_start: frozenset[TopicIdPartition] = frozenset()
         self._checked_listeners: list[Callable[[], None]] = []
 
@@ -67,6 +68,7 @@ class ReplicaHost:
 
         Call it once, before any log is opened.
         """
+        # Each replica that is assigned here -> the log dir that the cluster has recorded, or "".
         recorded_log_dirs = {
             topic.id_of(info.partition): info.directories.get(self._node_id, "")
             for topic in topics
@@ -81,6 +83,8 @@ class ReplicaHost:
         assigned_live = (
             partition for partition in recorded_log_dirs if partition.topic_id in live_ids
         )
+        # Despite its name, this call deletes nothing. It renames the logs that are not assigned
+        # here.
         await self._logs.delete_strays(assigned_live, live_ids, hidden_ids)
 
     async def open(
@@ -92,10 +96,12 @@ class ReplicaHost:
         """
         if (replica := self._replica(partition, config)) is not None:
             return await self._give_role(replica.log, info, config)
+        # While the log's directory is being renamed, the log would seem to be missing.
         await self._logs.wait_in_place(partition)
         if self._may_be_missing(partition, info):
             self._logs.note_missing_log(partition)
             return False
+        # A partition that was created while this process ran has never had a log on this broker.
         is_new = partition not in self._assigned_at_start and info.leader_epoch == 0
         log = await self._logs.open_log(partition, config, replicated=True, is_new=is_new)
         log.losses.gaps = partial(self._assignments.gaps_of, partition)
@@ -115,11 +121,13 @@ class ReplicaHost:
         # A replica of a coordinated topic is left over from the topic's conversion.
         if LogKind.of_topic(configs) is not LogKind.REPLICA or not self._assignments.may_act(info):
             hosted.stop()
-        elif not (
+            return
+        must_wait = (
             self._assignments.is_recovering(info)
             or self._must_await_remote(hosted.log, info)
             or hosted.log.is_restructuring
-        ):
+        )
+        if not must_wait:
             hosted.start()
 
     def _replica(self, partition: TopicIdPartition, config: LogConfig) -> Replica | None:
@@ -130,15 +138,17 @@ class ReplicaHost:
         """Whether this broker may have had the log before, so that a new one must not replace it."""
         if self._logs.lacks(partition, info.directories.get(self._node_id)):
             return True
-        # A log that was never reported to the cluster may be on a disk that is absent now. That is
-        # known only once this process has registered.
+        # The cluster has no record of a log that was never reported, yet such a log may be on a
+        # disk that is absent. Absent disks are known only once this process has registered, so
+        # until then no new log is begun.
         return self._assignments.is_registering() and not self._logs.is_stored(partition)
 
     async def _give_role(self, log: PartitionLog, info: PartitionInfo, config: LogConfig) -> bool:
-        """Hosts an open log as a replica, unless the log must be awaited.
+        """Hosts an open log as a replica and starts it, and returns whether it leads or follows.
 
-        Returns whether the replica leads or follows. For a recovering leader, it marks the log as
-        checked and calls the `on_checked` listeners.
+        A log that must first be compared with remote storage is registered as awaited instead. A
+        recovering leader stays inactive: its log is only marked as checked for this leader epoch,
+        and the `on_checked` listeners then have it reported to the cluster.
         """
         partition = log.topic_id_partition
         await log.wait_restructured()
@@ -171,7 +181,9 @@ class ReplicaHost:
     def _must_await_remote(self, log: PartitionLog, info: PartitionInfo) -> bool:
         """Whether a log must be compared with remote storage before it takes a role.
 
-        A follower gets what it lacks from its leader instead.
+        That is so if the log may have lost records, or if it is the tiered log of a recovering
+        leader and has not been checked in this epoch. A follower never waits, because it gets what
+        it lacks from its leader.
         """
         follows = len(info.replicas) > 1 and info.leader not in (NO_LEADER, self._node_id)
         is_unchecked = (
@@ -193,9 +205,10 @@ class ReplicaHost:
     async def _skip_lost_offsets(self, log: PartitionLog, info: PartitionInfo) -> bool:
         """Advances a recovering leader's log to `min_resume_offset`, so that no offset is reused.
 
-        The offsets below that belonged to a missing log that was given up. Returns False if the
-        partition has changed meanwhile.
+        When the cluster gives up a missing log, `min_resume_offset` says how far the partition is
+        known to have reached. Returns False if the partition's state has changed meanwhile.
         """
+        # The log end does not suffice: the log must have been flushed up to that offset.
         if log.recovery_point >= info.min_resume_offset:
             return True
 
@@ -203,14 +216,16 @@ class ReplicaHost:
             if self._assignments.current(log.topic_id_partition, log.config.presence) != info:
                 raise NotLeaderError(f"{log.topic_id_partition} has changed during its recovery")
 
-        if lost_offsets := range(log.log_end_offset, info.min_resume_offset):
-            log.losses.skipped, partition = lost_offsets, str(log.topic_id_partition)
+        lost_offsets = range(log.log_end_offset, info.min_resume_offset)
+        if lost_offsets:
+            log.losses.skipped = lost_offsets
+            partition = str(log.topic_id_partition)
             logger.warning(
                 "lost_offsets_skipped", partition=partition, offsets=offsets_text(lost_offsets)
             )
         try:
             await log.skip_to(info.min_resume_offset, leader_epoch=info.leader_epoch, admit=admit)
-            admit()
+            admit()  # The state may also have changed after `skip_to` made this check.
         except NotLeaderError:
             return False
         return True

@@ -69,12 +69,13 @@ class RackConsumer:
     def _earlier_referrals(self, partition: TopicIdPartition) -> int:
         """Counts the recent referrals of a partition by fetches before this one.
 
-        One fetch can read a partition several times, so its own referral is subtracted.
+        One fetch can read a partition several times, so the last referral may be this fetch's own.
         """
         last = self.client.referrals.get(partition)
         if last is None or time.monotonic() >= last.time_s + REFERRAL_INTERVAL_S:
             return 0
-        return last.attempts - (last.correlation_id == self.correlation_id)
+        is_from_this_fetch = last.correlation_id == self.correlation_id
+        return last.attempts - 1 if is_from_this_fetch else last.attempts
 
     def is_near(self, broker_id: int) -> bool:
         """Whether a broker is in the consumer's rack, is alive and has not withdrawn."""

@@ -68,7 +68,9 @@ class SourceLog:
         self._now_s = now_s
         self._tiered = SourceRange(0, 0, is_known=False)
         self._lineage = LeaderEpochCache()
+        # The last measurement of the source's log end.
         self._end: MeasuredEnd | None = None
+        # A consumer waits for a measurement that is made after this time.
         self._needs_end_after_s = -inf
 
     @property
@@ -115,9 +117,10 @@ class SourceLog:
     def checked_epoch_end(self, positions: Positions, epoch: int) -> tuple[int, int] | None:
         """Returns the epoch and end offset for a consumer that checks its position for truncation.
 
-        If `epoch` is above all known epochs of the source, the result is None, and a new
-        measurement is requested. Once a measurement from after the consumer's first question still
-        lacks the epoch, the result is (-1, -1).
+        The consumer may name an `epoch` above all that this broker knows of the source, because the
+        source may just have begun that epoch. The result is then None, so that the consumer asks
+        again, and the source is measured again. If a measurement made after the consumer first
+        asked still does not show the epoch, the result is (-1, -1), for an unknown epoch.
         """
         check_key = (*self._key, "epoch")
         position = positions.get(self._key)
@@ -129,7 +132,8 @@ class SourceLog:
         highest_known_epoch = max(
             self._tiered.leader_epoch, self.newest_epoch, end.leader_epoch if end else -1
         )
-        if epoch <= highest_known_epoch or self._tiered.leader_epoch < 0:
+        is_source_epoch_unknown = self._tiered.leader_epoch < 0
+        if epoch <= highest_known_epoch or is_source_epoch_unknown:
             positions.pop(check_key, None)
             return self.end_offset_for_epoch(epoch)
         asked_epoch, first_asked_s = positions.pop(check_key, (-1, 0.0))
@@ -142,31 +146,34 @@ class SourceLog:
         return None
 
     def is_lost(self, positions: Positions, offset: int) -> bool:
-        """Whether the source would tell a consumer that fetches from `offset` that it is out of range.
+        """Returns whether `offset` is out of range. If not, it records the fetch in `positions`.
 
-        That is so if the records before `offset` were replaced, or if a log end that was measured
-        after the consumer first came with `offset` is below it. The result then stays True until
-        `was_reset` is called. Otherwise the fetch is recorded in `positions`.
+        A position is lost in two cases:
+
+        - The source has replaced the records before `offset`.
+        - `offset` is beyond the source's log end, as measured after the consumer first came with
+          `offset`.
+
+        A lost position stays lost until `was_reset` is called.
         """
         now_s, last_fetch = self._now_s(), positions.get(self._key)
         if last_fetch is not None and self._was_replaced(last_fetch, offset, now_s):
             return True
-        is_same_offset = last_fetch and (last_fetch.topic_id, last_fetch.offset) == (
-            self._partition.topic_id,
-            offset,
-        )
-        since_s = last_fetch.since_s if last_fetch and is_same_offset else now_s
-        is_unconfirmed, measured_end = offset > self._tiered.end_offset, self._current_end
-        if measured_end is not None and offset <= measured_end.offset:
-            is_unconfirmed = False
-        elif (
-            measured_end is not None
-            and measured_end.at_s > since_s
-            and last_fetch
-            and last_fetch.was_beyond
-        ):
-            return True
-        elif is_unconfirmed:
+        since_s = now_s  # When the consumer first came with this offset.
+        was_unconfirmed = False
+        if last_fetch is not None:
+            was_unconfirmed = last_fetch.was_beyond
+            if last_fetch.topic_id == self._partition.topic_id and last_fetch.offset == offset:
+                since_s = last_fetch.since_s
+        # An offset beyond the tiered records is unconfirmed until a measured log end covers it.
+        is_unconfirmed = offset > self._tiered.end_offset
+        measured_end = self._current_end
+        if measured_end is not None:
+            if offset <= measured_end.offset:
+                is_unconfirmed = False
+            elif was_unconfirmed and measured_end.at_s > since_s:
+                return True
+        if is_unconfirmed:
             self._request_end_after(since_s)
         positions[self._key] = _Position(
             topic_id=self._partition.topic_id,
@@ -202,10 +209,13 @@ class SourceLog:
     def _was_replaced(self, last_fetch: _Position, offset: int, now_s: float) -> bool:
         """Whether a fetch from `offset` continues from records that the source no longer has.
 
-        Records go when their topic is deleted, or in an unclean election. At the source, the
-        consumer would have found the log shorter. By the time that a read replica learns of the
-        change, the log may have grown again, so its length proves nothing.
+        The source loses records when their topic is deleted and created again, or in an unclean
+        election. A consumer at the source would notice that the log had become shorter. A read
+        replica learns of the change late, when the log may have grown again, so it compares topic
+        ids and epochs instead.
         """
+        # A recent fetch may have taken the consumer up to the tiered end of that time. Any offset
+        # outside that range comes from a seek, and does not depend on the old records.
         reachable_offset = (
             last_fetch.tiered.end_offset if now_s - last_fetch.fetched_s < _RECENT_S else 0
         )
@@ -215,9 +225,11 @@ class SourceLog:
         if not continues_last_fetch:
             return False
         if last_fetch.topic_id != self._partition.topic_id:
+            # The topic was created again. Only an offset that skips none of its records is
+            # harmless.
             return offset > self._tiered.start_offset
         if last_fetch.tiered is self._tiered:
-            return False
+            return False  # Nothing new is known of the source since the last fetch.
         # The epoch of the record before `offset` is known only if that record was tiered. The
         # record was replaced if a newer epoch starts below `offset`.
         follows_tiered = last_fetch.tiered.start_offset < offset <= last_fetch.tiered.end_offset

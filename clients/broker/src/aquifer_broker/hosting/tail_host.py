@@ -50,12 +50,14 @@ class TailHost:
         """
         if (hosted := self._partitions.in_slot(partition, config.presence)) is None:
             log = await self._logs.create_tail(partition, config)
+            # The view may have changed during the await.
             if (current := self._assignments.current(partition, config.presence)) is None:
                 return False
             log.losses.gaps = partial(self._assignments.gaps_of, partition)
             partition_class = LinkedPartition if config.is_linked else CoordinatedPartition
             hosted = self._partitions.add(partition_class(log, current, self._context))
-            # A tail that a request is waiting for counts as read.
+            # If a request is waiting for this tail, it counts as read, so it is not discarded as
+            # idle.
             hosted.was_read = partition in self._partitions.demand
             self._partitions.demand.discard(partition)
         self.update(hosted)
@@ -85,7 +87,8 @@ class TailHost:
     def discard(self, hosted: CoordinatedPartition, *, reopen: bool) -> None:
         """Stops serving a tail at once, and leaves its deletion to the reconciler. Idempotent.
 
-        The reconciler opens an empty tail if this broker is the partition's home, or with `reopen`.
+        The reconciler then opens a new, empty tail if this broker is the partition's home. With
+        `reopen` it does so on any broker, unless the topic is hidden.
         """
         partition, presence = hosted.topic_id_partition, hosted.log.config.presence
         if self._partitions.find(partition) is not hosted:

@@ -63,6 +63,7 @@ class LagMonitor:
         self._node_id = node_id
         self._metadata = metadata
         self._latest = _Measurement()
+        # Topic id -> partition number -> a partition that this broker leads.
         self._led: dict[KafkaUuid, dict[int, Partition]] = {}
         partitions.on_role_changed(self._note_role)
         for hosted in partitions.hosted():
@@ -84,8 +85,9 @@ class LagMonitor:
     def lags(self) -> dict[Series, int]:
         """Returns the measured lag of each group and topic. Any thread may call it.
 
-        A lag is a sum over partitions, so a topic is left out if this broker has stopped leading
-        one of its measured partitions. `OTHER`, which sums several topics, is then left out too.
+        A lag is a sum over the partitions that this broker led at the last measurement. If it has
+        stopped leading one of them, the topic's sums are out of date and are left out. So is the
+        series `OTHER`, which sums the lags of several topics.
         """
         latest = self._latest
         outdated_topics = {

@@ -31,7 +31,9 @@ def group_label(group_id: str) -> str:
     if group_id.isprintable() and len(encoded) <= LAG_GROUP_ID.most:
         return group_id
     suffix = f"#{hashlib.sha256(encoded).hexdigest()[:12]}"
-    start = escaped(group_id[: LAG_GROUP_ID.most]).encode()[: LAG_GROUP_ID.most - len(suffix)]
+    printable = escaped(group_id[: LAG_GROUP_ID.most])
+    # The limit is in bytes, so the cut may split a character, which the decoding then drops.
+    start = printable.encode()[: LAG_GROUP_ID.most - len(suffix)]
     return start.decode(errors="ignore") + suffix
 
 

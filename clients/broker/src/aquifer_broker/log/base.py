@@ -52,6 +52,7 @@ class Log(ABC):
     def __init__(self, state: BaseState, clock: Clock, diskless: WalRecords, usage: Usage) -> None:
         self.diskless = diskless
         self.usage = usage
+        # What is known of the offsets whose records are lost.
         self.losses = Losses()
         self.waiters = LogWaiters()
         self.acknowledged_end = 0
@@ -93,10 +94,11 @@ class Log(ABC):
 
     @property
     def undecided_deleted_offset(self) -> int | None:
-        """The first offset of the oldest open transaction if that offset is deleted, or else None.
+        """The first offset of an open transaction that blocks tiering of deleted records, or None.
 
-        Deleted records are tiered so that the trash can keep them. A transaction that is open
-        between the kept start and the log start holds that up.
+        The records between the kept start and the log start are deleted, but must still be tiered
+        so that the trash can keep them. Tiering waits for open transactions, so it is stuck if the
+        oldest open transaction begins in that range.
         """
         state = self._state
         first_open_offset = state.producers.first_unstable_offset
@@ -306,7 +308,8 @@ class Log(ABC):
     def move_log_start(self, offset: int, reason: str) -> bool:
         """Raises the log start on this broker only, and returns whether it moved.
 
-        `increase_log_start_offset` also records a tail's start in the journal.
+        For a tail, this does not record the new start in the journal. `increase_log_start_offset`
+        does that.
 
         Raises:
             OffsetOutOfRangeError: `offset` is above the high watermark.
@@ -462,7 +465,8 @@ class Log(ABC):
     def _forget_deleted(self) -> None:
         """Raises the local start to the kept start, and drops the leader epochs below that.
 
-        When a log on disk is opened, it derives its kept start from its earliest leader epoch.
+        The epochs are cut at the kept start, not at the log start, because a log on disk recovers
+        its kept start from its earliest leader epoch when it is opened.
         """
         state = self._state
         offset = state.kept_start_offset

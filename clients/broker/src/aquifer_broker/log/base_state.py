@@ -53,11 +53,10 @@ class BaseState:
         If the topic has a trash, deleted records stay until they are tiered. The result is then the
         first deleted record that is still local and not tiered yet.
         """
-        if (
-            self.first_local_offset >= self.log_start_offset
-            or not self.config.tiers_deleted_records
-        ):
+        has_deleted_records = self.first_local_offset < self.log_start_offset
+        if not has_deleted_records or not self.config.tiers_deleted_records:
             return self.log_start_offset
+        # Diskless records below the released offset need no tiering either.
         first_untiered_offset = max(
             self.highest_offset_in_remote_storage + 1, self.wal_released_offset
         )

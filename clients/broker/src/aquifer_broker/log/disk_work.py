@@ -14,8 +14,9 @@ async def on_disk[T](work: Callable[..., T], *args: object) -> T:
 
     Raises:
         OSError: The work failed.
-        CancelledError: The caller was cancelled. A failure of the work is attached as the cause for guards to
-            inspect, because a disk reports a failed write only once.
+        CancelledError: The caller was cancelled. If the work has failed too, its error is attached
+            as the cause, so that the log dir's guard still sees it. A disk reports a failed write
+            only once, so that error must not be lost.
     """
     future = asyncio.get_running_loop().run_in_executor(None, partial(work, *args))
     try:
@@ -25,5 +26,5 @@ async def on_disk[T](work: Callable[..., T], *args: object) -> T:
             try:
                 await asyncio.wait([future])
             except asyncio.CancelledError:
-                continue
+                continue  # Further cancellations must not end the wait either.
         raise cancelled from (None if future.cancelled() else future.exception())

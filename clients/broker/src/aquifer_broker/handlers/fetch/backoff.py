@@ -37,7 +37,7 @@ class FetchBackoff:
         """
         started_s = asyncio.get_running_loop().time()
         response = await self._fetch(call)
-        if replica_id_of(call.body) >= 0:
+        if replica_id_of(call.body) >= 0:  # The fetch comes from a follower.
             return response
         client = call.client
         partitions = [
@@ -45,18 +45,19 @@ class FetchBackoff:
         ]
         failed = any(partition["error_code"] for partition in partitions)
         throttle_s = response.get("throttle_time", 0) / 1000
-        if not (failed or throttle_s) or any(partition.get("records") for partition in partitions):
+        is_healthy = not failed and not throttle_s
+        if is_healthy or any(partition.get("records") for partition in partitions):
             client.failed_fetches = 0
             return response
         if client.failed_fetches and not client.long_polls_ended:
             delay_s = self._backoff.delay_s(client.failed_fetches)
+            if not failed:
+                delay_s = min(delay_s, throttle_s)
             ends_early = asyncio.Event()
             unwatch = client.watch(ends_early.set)
             try:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout_at(
-                        started_s + (delay_s if failed else min(delay_s, throttle_s))
-                    ):
+                    async with asyncio.timeout_at(started_s + delay_s):
                         await ends_early.wait()
             finally:
                 unwatch()

@@ -20,6 +20,8 @@ from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 
 
 class _CatchUp(NamedTuple):
+    """A task that waits for the tails of `wanted`, and returns the partitions that stay behind."""
+
     wanted: set[TopicIdPartition]
     task: asyncio.Task[set[tuple[str, int]]]
 
@@ -36,9 +38,11 @@ class FetchCatchUp:
     def __init__(self, view: ClusterView, partitions: HostedPartitions) -> None:
         self._view = view
         self._partitions = partitions
+        # The partitions for which this fetch has started a catch-up.
         self._asked: set[TopicIdPartition] = set()
         # The partitions whose tails have caught up during this fetch.
         self._current: set[TopicIdPartition] = set()
+        # Shard -> the catch-up that runs for it.
         self._running: dict[int, _CatchUp] = {}
 
     def begin_pass(self) -> None:
@@ -58,13 +62,17 @@ class FetchCatchUp:
     ) -> list[asyncio.Task[set[tuple[str, int]]]]:
         """Gives a retriable error to the reads whose tails have not caught up, and starts catch-ups.
 
-        Returns the running catch-up tasks of those reads' shards.
+        The reads in `maybe_stale` have failed, perhaps only because their tails lag or are not
+        open. A read keeps its own result if its tail had caught up before the pass.
+
+        Returns the running catch-up tasks of the shards that have a lagging tail.
         """
         lagging: defaultdict[int, set[TopicIdPartition]] = defaultdict(set)
         for read in maybe_stale:
             if (partition := read.target.topic) is not None and partition not in self._current:
                 read.diverging, read.error = None, ErrorCode.not_leader_or_follower
                 lagging[shard_of(self._view, partition)].add(partition)
+        # A shard runs one catch-up at a time, and a partition is tried only once per fetch.
         for shard in lagging.keys() - self._running.keys():
             if wanted := lagging[shard] - self._asked:
                 self._asked |= wanted

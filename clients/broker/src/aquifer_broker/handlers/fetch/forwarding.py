@@ -77,9 +77,10 @@ class LeaderForwarding[Body: _Body, Response: _Response]:
         self._handler = handler
 
     async def __call__(self, call: Call[Body]) -> Response:
-        """Calls the handler and, for a client that names a zone, forwards what this broker refused.
+        """Calls the handler, and forwards to their leaders the partitions that the handler refused.
 
-        The leader's results replace the NOT_LEADER_OR_FOLLOWER errors in the response.
+        Only the requests of a client that names a zone are forwarded. The leaders' results replace
+        the NOT_LEADER_OR_FOLLOWER errors in the response.
         """
         response = await self._handler(call)
         if zone_of(call.request.client_id) is not None:
@@ -110,7 +111,9 @@ class LeaderForwarding[Body: _Body, Response: _Response]:
             for wanted, result in zip(partitions, results, strict=True):
                 hosted = self._services.partitions.get(topic.name, _index_of(wanted))
                 is_refused = result["error_code"] is ErrorCode.not_leader_or_follower
-                if is_refused and hosted and hosted.is_in_sync_follower and hosted not in seen:
+                if not is_refused or not hosted:
+                    continue
+                if hosted.is_in_sync_follower and hosted not in seen:
                     seen.add(hosted)
                     by_leader[hosted.info.leader].append(_Forwarded(requested, wanted, result))
         return by_leader
@@ -123,6 +126,8 @@ class LeaderForwarding[Body: _Body, Response: _Response]:
         If the leader is unavailable, the results keep this broker's error.
         """
         api_key = call.request.api_key
+        # `description_of` turns a message into a dict. Each partition gets a topic entry of its
+        # own, so the response has one topic with one partition for each element of `forwarded`.
         request = description_of(call.body) | {"topics": [each.described() for each in forwarded]}
         with suppress(UnavailableError):
             peer = self._services.peers.peer(leader, f"forwarded {api_key.name}")
@@ -142,8 +147,9 @@ async def is_beyond_leader(
 ) -> bool:
     """Asks the leader whether a consumer's position lies beyond the leader's log.
 
-    It does if `offset` is after the end of leader epoch `epoch` (-1: the current epoch), or if the
-    leader does not have that epoch. Returns False if the leader fails or does not answer.
+    The position is `offset` in the leader epoch `epoch`, where -1 means the current epoch. Returns
+    True if that epoch ends before `offset` in the leader's log, or if the leader lacks the epoch.
+    Returns False if the leader fails or does not answer.
     """
     tip, api_key = follower.topic_id_partition, ApiKey.OFFSET_FOR_LEADER_EPOCH
     wanted: PeerOffsetForLeaderPartition = {

@@ -64,7 +64,8 @@ class FetchHandler:
             async with partitions.readers:
                 with closing(FetchCatchUp(self._services.view, partitions)) as catch_up:
                     return await _ConsumerFetch(self._services, call, session).run(catch_up)
-        # A replica id moves the high watermark and reveals uncommitted records, so only that broker may use it.
+        # A follower's fetch moves the high watermark and reveals uncommitted records, so it must
+        # come from the broker that has this replica id. Followers use `FETCH_VERSION`.
         if version >= FETCH_VERSION and self._services.sender_of(call) == replica_id:
             call.client.is_broker = True
             sessions = self._services.replication.sessions
@@ -95,6 +96,7 @@ class _ConsumerFetch:
             if call.body.isolation_level
             else FetchIsolation.HIGH_WATERMARK
         )
+        # Whether the ACLs let the client read a topic, cached by name; None if no check is needed.
         self._allows: Callable[[str], bool] | None = None
         if call.allows_topic is not None:
             self._allows = cache(call.allows_topic)
@@ -102,14 +104,18 @@ class _ConsumerFetch:
     async def run(self, catch_up: FetchCatchUp) -> FetchResponse:
         """Repeats passes until `min_bytes` are available or the time is up, and returns the response.
 
+        Each iteration reads, decides whether to respond, and otherwise waits for a tail, a download
+        or new records. Tails and downloads get as much time as a remote read
+        (`remote.fetch.max.wait.ms`), so they can delay the response beyond `max_wait`.
+
         The response can be smaller than what is available, because a read ends with its segment or
         with a whole batch. The records of a pass are released before a wait, and read again by the
         next pass.
         """
         loop, call, session = asyncio.get_running_loop(), self._call, self._session
         body, client, config = call.body, call.client, self._services.config
-        # A waiting request occupies `queued.max.request.bytes`, so one that is far larger than its
-        # partitions need does not wait.
+        # A request holds its share of `queued.max.request.bytes` while it waits. So a request that
+        # is padded, far larger than its partitions need, is not allowed to wait.
         is_padded = call.request.size_bytes > _FIXED_BYTES + _BYTES_PER_PARTITION * session.size
         now_s = loop.time()
         deadline_s = now_s + (0 if is_padded else millis(body.max_wait) / 1000)
@@ -128,34 +134,36 @@ class _ConsumerFetch:
                 if size_bytes and missing_bytes > 0:
                     # As in Kafka, available bytes count even if this pass did not read them.
                     missing_bytes = min_bytes - sum(read.counted_bytes for read in reads)
-                is_enough, until_s = missing_bytes <= 0, deadline_s
+                is_enough = missing_bytes <= 0
+                respond_by_s = deadline_s
                 if fetch_pass.downloads and not size_bytes:
-                    # Committed records exist, so even a fetch without a wait should get some.
-                    is_enough, until_s = False, max(deadline_s, download_deadline_s)
+                    # Records exist, but none is downloaded yet. Wait for them even past `max_wait`.
+                    is_enough = False
+                    respond_by_s = max(deadline_s, download_deadline_s)
                 elif is_enough and fetch_pass.lacks_downloads and size_bytes < min_bytes:
-                    # Enough records exist, but some are still being downloaded. They get as much
-                    # time as a remote read.
+                    # Enough records exist, but only some are downloaded. Wait for the rest, but
+                    # not past `max_wait`.
+                    is_enough = False
                     deadline_s = min(deadline_s, loop.time() + download_wait_s)
-                    is_enough, until_s = False, deadline_s
+                    respond_by_s = deadline_s
+
                 catching_up = (
                     catch_up.check(fetch_pass.maybe_stale) if fetch_pass.maybe_stale else ()
                 )
-                # Tails that are catching up get as much time as a remote read, or more while there
-                # is nothing else to return.
-                awaits_tails = bool(catching_up) and not (
-                    client.long_polls_ended
-                    or (
-                        loop.time() >= download_deadline_s and (size_bytes or fetch_pass.has_remote)
-                    )
-                )
+                awaits_tails = False
+                if catching_up and not client.long_polls_ended:
+                    # Overdue tails are still awaited while there is nothing else to return.
+                    has_other_records = size_bytes > 0 or fetch_pass.has_remote
+                    awaits_tails = loop.time() < download_deadline_s or not has_other_records
+
                 should_respond = not awaits_tails and (
                     is_enough
-                    or (size_bytes and fetch_pass.cut_short)
-                    or fetch_pass.has_remote
-                    or any(read.ends_the_wait for read in reads)
-                    or denied_count == session.size
+                    or (size_bytes and fetch_pass.cut_short)  # Waiting would add no records.
+                    or fetch_pass.has_remote  # `_respond` runs the remote reads.
+                    or any(read.ends_the_wait for read in reads)  # An error or a redirection.
+                    or denied_count == session.size  # The ACLs deny every partition.
                     or client.long_polls_ended
-                    or loop.time() >= until_s
+                    or loop.time() >= respond_by_s
                 )
                 if should_respond:
                     return await self._respond(fetch_pass, entries, reads)
@@ -164,15 +172,17 @@ class _ConsumerFetch:
                     catching_up, timeout=_DOWNLOAD_POLL_S, return_when=asyncio.FIRST_COMPLETED
                 )
             elif fetch_pass.downloads:
-                timeout_s = min(_DOWNLOAD_POLL_S, until_s - loop.time())
+                timeout_s = min(_DOWNLOAD_POLL_S, respond_by_s - loop.time())
                 await asyncio.wait(fetch_pass.downloads, timeout=timeout_s)
             else:
                 await wait_for_records(session, self._isolation, missing_bytes, deadline_s, client)
 
     def _new_pass(self, max_bytes: int) -> FetchPass:
         """Returns a new pass for this request, which reads at most about `max_bytes`."""
-        services, call, client, consumer = self._services, self._call, self._call.client, None
+        services, call, client = self._services, self._call, self._call.client
         has_zone = zone_of(call.request.client_id) is not None
+        # A consumer that names its rack may be sent to a replica in that rack (KIP-392).
+        consumer = None
         if call.body.rack_id:
             consumer = RackConsumer(
                 view=services.view,
@@ -181,6 +191,8 @@ class _ConsumerFetch:
                 correlation_id=call.request.correlation_id,
                 has_zone=has_zone,
                 has_selector=bool(services.config.replica_selector),
+                # KafkaJS copes badly with a preferred replica. It is recognised by Fetch v11 on a
+                # connection that has not sent ApiVersions.
                 is_like_kafkajs=call.version == RACK_SINCE and not client.asked_versions,
             )
         return FetchPass(
@@ -197,16 +209,18 @@ class _ConsumerFetch:
     async def _read(
         self, fetch_pass: FetchPass, entries: Sequence[SessionEntry]
     ) -> tuple[list[PartitionRead], int]:
-        """Reads each entry, and returns the reads that are neither idle nor denied, and a denied count.
+        """Reads the partition of each entry, and stores the read in the entry.
 
-        An entry's previous read is continued if possible, which skips its checks. An idle entry
-        leaves the session's changed entries, unless an incremental response must still report its
-        new watermarks.
+        An entry's previous read is resumed if possible, which skips the ACL and partition checks.
+
+        Returns:
+            The reads that are neither idle nor denied by ACLs, and the number of denied entries.
         """
         session = self._session
         changed, reads, denied_count = session.changed, [], 0
         for number, entry in enumerate(entries, 1):
-            read, entry.answer = entry.read, None
+            read = entry.read
+            entry.answer = None  # The cached response belongs to the previous read.
             if read is None or not fetch_pass.resume(read, entry.position.fetch_offset):
                 target = self._target(entry)
                 if self._allows is not None and _is_denied(entry, self._allows):
@@ -221,7 +235,9 @@ class _ConsumerFetch:
                 if read.error is not ErrorCode.topic_authorization_failed:
                     reads.append(read)
             elif session.is_full or entry.sent == watermarks_of(read):
-                # Nothing was awaited since the partition was found idle, so no change is missed.
+                # Later passes can skip an idle entry, unless an incremental response must still
+                # report its new watermarks. No change is missed, because nothing was awaited since
+                # the partition was found idle.
                 changed.discard(entry)
             if not number % PAUSE_EVERY:
                 await self._call.pace.pause()

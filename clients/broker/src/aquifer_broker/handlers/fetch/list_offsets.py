@@ -108,16 +108,16 @@ class ListOffsetsHandler(ApiHandler):
     async def __call__(self, call: Call[ListOffsetsRequest]) -> ListOffsetsResponse:
         """Looks up the offset of each partition.
 
-        Searches run concurrently, and each times out on its own at the request's deadline. A
-        repeated partition is refused, as in Kafka. So is a coordinated partition whose in-memory
-        log could not catch up with the journal.
+        Searches run concurrently, and each times out on its own at the request's deadline. As in
+        Kafka, a partition that the request names twice gets INVALID_REQUEST. A coordinated
+        partition whose tail could not catch up with the journal gets NOT_LEADER_OR_FOLLOWER.
         """
         body = call.body
         timeout_ms = millis(body.timeout)
         if timeout_ms <= 0:
             timeout_ms = self._services.config.remote_list_offsets_timeout_ms
         deadline_s = asyncio.get_running_loop().time() + timeout_ms / 1000
-        counts = Counter(
+        times_named = Counter(
             (topic.name, part.partition_index) for topic in body.topics for part in topic.partitions
         )
         behind = await self._services.partitions.catch_up(
@@ -130,12 +130,13 @@ class ListOffsetsHandler(ApiHandler):
             for topic in body.topics:
                 partitions = []
                 for partition in topic.partitions:
-                    # This error stays only for a repeated partition.
+                    # The branches below replace this error, unless the partition is named twice.
                     result = _response(partition.partition_index, ErrorCode.invalid_request)
                     partitions.append(result)
-                    if (key := (topic.name, partition.partition_index)) in behind:
+                    key = (topic.name, partition.partition_index)
+                    if key in behind:
                         result["error_code"] = ErrorCode.not_leader_or_follower
-                    elif counts[key] == 1:
+                    elif times_named[key] == 1:
                         lookup = self._lookup(call, topic.name, partition, searches)
                         if isinstance(lookup, ErrorCode):
                             result["error_code"] = lookup
@@ -186,7 +187,10 @@ class ListOffsetsHandler(ApiHandler):
         result.update(_response(result["partition_index"], answer))
 
     async def _answer(self, lookup: _Lookup) -> _Found | ErrorCode:
-        """Returns the offset for a lookup's timestamp, whether real or one of Kafka's special values."""
+        """Returns the offset for a real timestamp, or for one of Kafka's special values.
+
+        `_bounded` turns an offset that the client may not fetch yet into "not found".
+        """
         if lookup.timestamp >= 0:
             return _bounded(lookup, await self._by_time(lookup))
         try:
@@ -205,10 +209,10 @@ class ListOffsetsHandler(ApiHandler):
         return found if special in _UNBOUNDED else _bounded(lookup, found)
 
     async def _with_remote_maximum(self, lookup: _Lookup, local: _Found) -> _Found:
-        """Returns the record with the largest timestamp, given `local`, the local log's such record.
+        """Returns a remote record with a timestamp at least as large as `local`'s, or else `local`.
 
-        Remote segments are considered only if the log's `max_timestamp_start_offset` is below its
-        local start.
+        `local` is the record with the largest timestamp in the local log. As in Kafka, a log on
+        disk is searched only locally. A tail is searched from the log start, which may be remote.
         """
         log, remote = lookup.log, self._services.remote
         if remote is None or log.max_timestamp_start_offset >= log.local_log_start_offset:
@@ -233,7 +237,8 @@ class ListOffsetsHandler(ApiHandler):
         log = lookup.log
         remote = self._services.remote
         record: TimestampAndOffset | None = None
-        # The highest remote offset is briefly unknown after a restart, but a later local log start implies remote data.
+        # The highest remote offset is briefly unknown after a restart. Remote data is then evident
+        # from a local log that starts above the log start.
         has_remote_part = (
             log.highest_offset_in_remote_storage >= 0
             or log.log_start_offset < log.local_log_start_offset
@@ -265,12 +270,13 @@ def _unless_stale(lookup: _Lookup, result: _Found | ErrorCode) -> _Found | Error
     and offsets must not go backwards (KIP-207). That affects the latest offset, and a search that
     found nothing.
     """
-    if (
-        isinstance(result, ErrorCode)
-        or lookup.log.high_watermark >= lookup.hosted.epoch_start_offset
-    ):
+    if isinstance(result, ErrorCode):
         return result
-    if lookup.timestamp != _Special.LATEST and not (lookup.is_search and result.offset < 0):
+    has_caught_up = lookup.log.high_watermark >= lookup.hosted.epoch_start_offset
+    if has_caught_up:
+        return result
+    is_affected = lookup.timestamp == _Special.LATEST or (lookup.is_search and result.offset < 0)
+    if not is_affected:
         return result
     if lookup.version < _OFFSET_NOT_AVAILABLE_SINCE:
         return ErrorCode.leader_not_available
@@ -307,12 +313,12 @@ def _at(log: Log, offset: int) -> _Found:
 
 async def _latest(lookup: _Lookup) -> _Found:
     """Returns the end of what the client may fetch, with the newest leader epoch that is known."""
+    hosted, log_epoch = lookup.hosted, lookup.log.latest_epoch
+    # The metadata's epoch counts only for a leader that stamps its epoch on new batches.
+    metadata_epoch = hosted.leader_epoch if hosted.writes_batches else -1
     # A coordinated partition's log may get records of a new leader epoch before this broker hears of
     # that epoch. With the older epoch, the offset would later look truncated.
-    hosted, latest = lookup.hosted, lookup.log.latest_epoch
-    epoch = max(
-        hosted.leader_epoch if hosted.writes_batches else -1, -1 if latest is None else latest
-    )
+    epoch = max(metadata_epoch, -1 if log_epoch is None else log_epoch)
     return _Found(offset=lookup.last_fetchable_offset, leader_epoch=epoch)
 
 

@@ -102,19 +102,15 @@ class PartitionRead:
         This read must have reached the bound at `offset`, and the partition's role and metadata
         must be unchanged.
         """
-        hosted, basis, target = self.hosted, self.basis, self.target
-        return (
-            self.end_offset == offset
-            and hosted is not None
-            and basis is not None
-            and basis[0] is hosted.role
-            and basis[1] is hosted.info
-            # If the consumer last fetched in an older epoch, that epoch may end before a new offset.
-            and (
-                target.last_fetched_epoch in (-1, self.leader_epoch)
-                or target.fetch_offset == offset
-            )
-        )
+        hosted, target = self.hosted, self.target
+        if self.end_offset != offset or hosted is None or self.basis is None:
+            return False
+        checked_role, checked_info = self.basis
+        if checked_role is not hosted.role or checked_info is not hosted.info:
+            return False
+        # If the consumer last fetched in an older epoch, that epoch may end before a new offset, so
+        # a new offset needs the divergence check again.
+        return target.last_fetched_epoch in (-1, self.leader_epoch) or target.fetch_offset == offset
 
     def rest_at(self, offset: int) -> bool:
         """Turns this read into an idle read at `offset`, and returns whether that was possible.
@@ -173,7 +169,9 @@ class FetchPass:
         self._is_draining = services.view.is_draining
         self._may_follow = may_follow
         self._remaining_bytes = max_bytes
+        # True until the response has records: the first batch may exceed the size limits.
         self._min_one_batch = True
+        # The reads whose records are released when the pass exits.
         self._reads: list[PartitionRead] = []
         self.local_bytes = 0
         self.has_remote = False
@@ -181,10 +179,12 @@ class FetchPass:
         self.downloads: list[asyncio.Future[None]] = []
         self.lacks_downloads = False
         self.maybe_stale: list[PartitionRead] = []
+        # The shards whose acknowledged batches this pass has already waited for.
         self._awaited_shards: set[int] = set()
         self._has_zone = has_zone
         self._consumer = consumer
         self._positions = {} if positions is None else positions
+        # On a read replica: the logs for which this pass tells the consumer to reset its position.
         self._lost: list[SourceLog] = []
 
     def __enter__(self) -> Self:
@@ -213,10 +213,13 @@ class FetchPass:
         try:
             read.leader_epoch = hosted.leader_epoch
             read.offsets = offsets = hosted.log.offsets
-            if not (self._diverges(read, hosted) or self._redirects(read, hosted)):
-                # Setting `basis` lets later reads skip these checks. A leader must repeat them for a
+            # Each of these checks stores its outcome in `read` when it returns True.
+            is_answered = self._diverges(read, hosted) or self._redirects(read, hosted)
+            if not is_answered:
+                # Setting `basis` lets later reads skip the checks. A leader must repeat them for a
                 # consumer with a rack, since the preferred replica depends on followers' progress.
-                if not (self._consumer and isinstance(hosted, Replica) and hosted.is_leader):
+                must_recheck = self._consumer and isinstance(hosted, Replica) and hosted.is_leader
+                if not must_recheck:
                     read.basis = hosted.role, hosted.info
                 if self._read_at_once(read, hosted, offsets):
                     return read
@@ -239,12 +242,13 @@ class FetchPass:
             source.was_reset(self._positions)
 
     def resume(self, read: PartitionRead, offset: int) -> bool:
-        """Reuses an earlier read that reached the bound to read at `offset`, skipping its checks.
+        """Tries to read at `offset` by reusing the earlier `read`, without repeating its checks.
 
-        That is the usual step of a consumer that keeps up.
+        This is the fast path for a consumer that keeps up: its earlier read reached the bound, and
+        it continues from there.
 
         Returns:
-            True if `read` holds the new outcome; False if the caller must call the method `read`.
+            True if `read` holds the new outcome; False if the caller must call `FetchPass.read`.
         """
         hosted = read.hosted
         if hosted is None or self._is_draining or not read.continues_at(offset):
@@ -263,14 +267,14 @@ class FetchPass:
         log, offset = hosted.log, read.target.fetch_offset
         bound = offsets.bound(self._isolation)
         if (
-            log.acknowledged_end > offsets.high_watermark
-            or offset < offsets.local_log_start_offset
+            log.acknowledged_end > offsets.high_watermark  # A tail lacks acknowledged batches.
+            or offset < offsets.local_log_start_offset  # The records are remote or deleted.
             or not hosted.serves_consumers
         ):
             return False
         if offset >= bound:
             if offset > offsets.log_end_offset or not log.is_online:
-                return False
+                return False  # The slower path reports the error.
             read.aborted = () if self._is_committed else None
             read.is_idle, read.end_offset, read.available_bytes = True, offset, 0
             return True
@@ -287,6 +291,7 @@ class FetchPass:
 
     def _find(self, read: PartitionRead) -> Partition | None:
         """Returns the partition to read, or None after setting the read's error."""
+        # A broker that has withdrawn or is leaving sends readers of diskless partitions elsewhere.
         if self._is_draining and self._sends_away(read.target):
             read.error = ErrorCode.not_leader_or_follower
             return None
@@ -294,8 +299,10 @@ class FetchPass:
         if isinstance(hosted, ErrorCode):
             read.error = hosted
             if hosted is ErrorCode.not_leader_or_follower and self._opens_on_demand(read.target):
+                # The partition's tail may just not be open yet.
                 self.maybe_stale.append(read)
         elif isinstance(hosted, ReadOnlyPartition) and self._is_lost(hosted, read):
+            # This is a read replica, and its source cluster would reset the consumer's position.
             self._lost.append(hosted.source)
             read.error = ErrorCode.offset_out_of_range
         else:
@@ -313,8 +320,8 @@ class FetchPass:
     async def _confirm_out_of_range(self, read: PartitionRead, hosted: Partition) -> None:
         """Double-checks an out-of-range or diverging result, so that a lagging log resets no consumer.
 
-        A tail's read is added to `maybe_stale`. A follower's result becomes a retriable error
-        unless the leader confirms it.
+        A tail's read is added to `maybe_stale`, so that the caller lets the tail catch up and reads
+        again. A follower's result becomes a retriable error unless the leader confirms it.
         """
         if not kind_of_log(hosted.log).is_replicated:
             self.maybe_stale.append(read)
@@ -334,23 +341,28 @@ class FetchPass:
     async def _leader_agrees(self, follower: Partition, target: FetchTarget) -> bool:
         """Returns whether a follower may report that the target's offset is out of range or diverges.
 
-        It may only to a consumer that takes it for the leader, and would come back after a
-        retriable error. The offset must be below the log start, or the leader must confirm that it
-        is beyond its log.
+        Normally it may not: a retriable error sends the consumer to the leader, which decides. But
+        Metadata may have shown this follower to the consumer as the leader, and that consumer would
+        only come back here. In that case the follower asks the leader.
         """
         offset, epoch = target.fetch_offset, target.last_fetched_epoch
-        return self._stands_in(follower.topic_id_partition.topic) and (
-            offset < follower.log.log_start_offset
-            or await is_beyond_leader(self._services, follower, offset, epoch)
-        )
+        is_shown_as_leader = self._stands_in(follower.topic_id_partition.topic)
+        if not is_shown_as_leader:
+            return False
+        if offset < follower.log.log_start_offset:
+            return True
+        return await is_beyond_leader(self._services, follower, offset, epoch)
 
     def _locate(self, target: FetchTarget) -> Partition | ErrorCode:
         """Returns the hosted partition that may serve a target, or the error code for the target."""
+        # With a negative partition, the topic was never looked up, so its id is not to blame.
         by_id = target.by_id and target.partition >= 0
         unknown = ErrorCode.unknown_topic_id if by_id else ErrorCode.unknown_topic_or_partition
         if target.topic is None:
             return unknown
         partitions = self._services.partitions
+        # A follower may serve a reader whose protocol version allows that, or to which Metadata may
+        # have shown this broker as the leader. `readable` finds followers too, `serving` does not.
         may_follow = self._may_follow or self._stands_in(target.topic.topic)
         find = partitions.readable if may_follow else partitions.serving
         hosted = find(target.topic.topic, target.partition, target.current_leader_epoch)
@@ -376,6 +388,7 @@ class FetchPass:
             self.lacks_downloads |= missing.cached_bytes < max(1, wanted_bytes)
             if not missing.cached_bytes:
                 return
+        # The broker's memory budget for responses may grant less than the request allows.
         granted_bytes = self._granted_bytes(wanted_bytes)
         result = await hosted.log.read(
             read.target.fetch_offset,
@@ -389,9 +402,8 @@ class FetchPass:
         read.available_bytes = result.available_bytes
         size_bytes = len(result.records)
         self._take(size_bytes)
-        self.cut_short |= result.in_older_segment or (
-            granted_bytes < wanted_bytes and size_bytes < read.available_bytes
-        )
+        was_limited_by_budget = granted_bytes < wanted_bytes and size_bytes < read.available_bytes
+        self.cut_short |= result.in_older_segment or was_limited_by_budget
 
     def _wanted_bytes(self, read: PartitionRead) -> int:
         return max(0, min(read.target.max_bytes, self._remaining_bytes))
@@ -421,13 +433,16 @@ class FetchPass:
         )
         if not is_remote:
             read.error = ErrorCode.offset_out_of_range
-        elif self._services.remote is None:
+            return
+        if self._services.remote is None:
             read.error = ErrorCode.kafka_storage_error
-        elif self._isolation is FetchIsolation.TXN_COMMITTED and offset >= log.last_stable_offset:
-            read.aborted = ()  # waits for the marker, as in the local log
-        elif (granted_bytes := self._granted_bytes(self._wanted_bytes(read))) > 0 or (
-            self._min_one_batch
-        ):
+            return
+        if self._isolation is FetchIsolation.TXN_COMMITTED and offset >= log.last_stable_offset:
+            # As in the local log, the read stays empty until the open transaction has ended.
+            read.aborted = ()
+            return
+        granted_bytes = self._granted_bytes(self._wanted_bytes(read))
+        if granted_bytes > 0 or self._min_one_batch:
             # A client may allow no bytes at all and get the first batch anyway.
             size_bytes = max(1, granted_bytes)
             read.remote = RemoteReadRequest(
@@ -442,7 +457,7 @@ class FetchPass:
             self._spend(size_bytes)
             self.has_remote = True
         else:
-            self.cut_short = True
+            self.cut_short = True  # The response has no room left.
 
     def _diverges(self, read: PartitionRead, hosted: Partition) -> bool:
         """Returns whether the client's last fetched epoch diverges from this log (KIP-595).
@@ -450,6 +465,8 @@ class FetchPass:
         If so, it sets the read's diverging epoch, or OFFSET_OUT_OF_RANGE if the epoch is unknown.
         """
         divergence = hosted.divergence(read.target.fetch_offset, read.target.last_fetched_epoch)
+        # A divergence is the last common epoch and its end offset, or (-1, -1) for an unknown
+        # epoch.
         if divergence is not None and divergence[0] < 0:
             read.error = ErrorCode.offset_out_of_range
         else:

@@ -49,13 +49,15 @@ async def read_remote(services: BrokerServices, reads: Sequence[PartitionRead]) 
     await asyncio.gather(*tasks, return_exceptions=True)
     for task in pending:
         _report_if_stalled(services, tasks[task])
+    # Each finished read returned the error of the quota that refused it, or None.
     refusals = [task.result() for task in tasks.keys() - pending]
     throttle_ms = _throttle_ms(remote, refusals)
     is_over_rate = any(
         refusal and refusal.reason is ErrorReason.FETCH_QUOTA for refusal in refusals
     )
     if is_over_rate and not pending and not any(read.size_bytes for read in reads):
-        # librdkafka ignores the throttle time, and would fetch again at once.
+        # The response is empty and has not waited yet. It is delayed here, because librdkafka
+        # ignores the throttle time and would fetch again at once.
         await asyncio.sleep(min(throttle_ms, services.config.remote_fetch_max_wait_ms) / 1000)
     return throttle_ms
 
@@ -65,8 +67,7 @@ def _throttle_ms(
 ) -> int:
     """Returns the longest throttle time that the `refusals` of remote reads ask for, or 0.
 
-    A client that received records is not throttled because other partitions found the reader queue
-    full.
+    A refusal for a full queue of remote reads is ignored if any of the `reads` got records.
     """
     got_records = any(read.size_bytes for read in reads)
     return max(
@@ -118,4 +119,5 @@ def _gone(read: PartitionRead, error: Exception) -> ErrorCode:
     if read.remote.fetch_offset < read.remote.log.log_start_offset:
         return ErrorCode.offset_out_of_range
     logger.warning("remote_segment_missing", partition=str(read.target.topic), error=str(error))
+    # The offset should still exist, so the consumer gets the same code as after a timeout.
     return error_code_of(TimeoutError(), unavailable=ErrorCode.kafka_storage_error)

@@ -37,19 +37,22 @@ async def session_topics(
 ) -> list[FetchableTopicResponse]:
     """Returns the topics of a response: all partitions if it is full, and else those with news.
 
-    `last_pass` has the entries that were just read. Afterwards they keep only the reads that the
-    next fetch can continue.
+    A partition has *news* if it has records, an error, a redirection or new watermarks. `last_pass`
+    has the entries that were just read.
     """
     if not session.is_full:
         session.answered = [entry for entry in last_pass if _has_news(entry)]
     topics, count = [], 0
-    for key, entries in groupby(session.entries() if session.is_full else session.answered, _KEY):
+    to_report = session.entries() if session.is_full else session.answered
+    for key, entries in groupby(to_report, _KEY):
         partitions = []
         for entry in entries:
             partitions.append(entry.answer or _answer(session, entry))
-            if not (count := count + 1) % PAUSE_EVERY:
+            count += 1
+            if count % PAUSE_EVERY == 0:
                 await pace.pause()
         topics.append(topic_response(key, partitions))
+    # Drop the reads that the next fetch cannot continue, which have no `end_offset`.
     for entry in last_pass:
         if entry.read is not None and entry.read.end_offset < 0:
             entry.read = None
@@ -77,18 +80,16 @@ def _has_news(entry: SessionEntry) -> bool:
 
 
 def _answer(session: FetchSession, entry: SessionEntry) -> FetchPartitionData:
-    """Returns an entry's part of the response, and notes the watermarks as sent.
-
-    Without a session id, an idle entry's answer is kept for the next fetch. In an incremental
-    fetch, an entry that got records moves to the end of the reading order.
-    """
+    """Returns an entry's part of the response, and notes the watermarks as sent."""
     read = entry.read
     assert read is not None
     answer, entry.sent = _partition(read), watermarks_of(read)
     if read.is_idle and not session.id:
+        # Without a session id every fetch is full, so the next one can reuse this empty answer.
         entry.answer = answer
     elif (read.records or read.remote is not None) and not session.is_full:
-        # A remote read takes its share of the response even if it fails.
+        # This partition has used space in the response, so the next fetch reads the others first.
+        # A remote read uses its space even if it fails.
         session.move_to_end(entry)
     return answer
 

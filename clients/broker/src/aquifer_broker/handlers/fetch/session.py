@@ -101,10 +101,12 @@ class FetchSession:
         self.id = self.epoch = self.size = 0
         self.is_full = True
         self.has_long_name = False
+        # Topic name or id -> partition number -> entry. `size` counts the entries.
         self.topics: dict[TopicKey, dict[int, SessionEntry]] = {}
         self.changed: set[SessionEntry] = set()
         self.answered: list[SessionEntry] = []
         self.on_moved: Callable[[SessionEntry], None] | None = None
+        # Yields ever higher ranks, so an entry that gets a new rank is read last.
         self._ranks = itertools.count(1)
 
     def entries(self) -> Iterator[SessionEntry]:
@@ -145,10 +147,11 @@ class FetchSession:
                 key = requested.topic_key
                 entries = self._entries_of(key)
                 for position in requested.partitions:
-                    self._name(entries, key, position)
-                    if not (partition_count := partition_count + 1) % PAUSE_EVERY:
+                    self._add_or_update(entries, key, position)
+                    partition_count += 1
+                    if partition_count % PAUSE_EVERY == 0:
                         await call.pace.pause()
-            if not topic_count % PAUSE_EVERY:
+            if topic_count % PAUSE_EVERY == 0:
                 await call.pace.pause()
         if not is_full:
             await self._forget(call)
@@ -176,7 +179,7 @@ class FetchSession:
             self.has_long_name = True
         return entries
 
-    def _name(
+    def _add_or_update(
         self, entries: dict[int, SessionEntry], key: TopicKey, position: FetchPartition
     ) -> None:
         """Adds or updates the entry for a partition that a request lists, and moves it to the end.
@@ -188,13 +191,15 @@ class FetchSession:
             entry = SessionEntry(self, key, position)
             self.size += 1
             self.changed.add(entry)
-        elif (before := entry.position).fetch_offset != position.fetch_offset or before != position:
-            entry.position = position
-            if type(before) is not type(position) or _READ_PARAMETERS(before) != _READ_PARAMETERS(
-                position
-            ):
+        # Comparing the offsets first is only a shortcut.
+        elif entry.position.fetch_offset != position.fetch_offset or entry.position != position:
+            before, entry.position = entry.position, position
+            # The last read is reusable only if the protocol version, limit and epochs are the same.
+            is_other_version = type(before) is not type(position)
+            if is_other_version or _READ_PARAMETERS(before) != _READ_PARAMETERS(position):
                 entry.read = None
-            # The usual step of a consumer: it has taken all records, and no more have come.
+            # Usually the consumer got all records with the last response, and no more have come.
+            # `rest_at` then turns the last read into an idle read at the new offset.
             is_idle = (
                 entry.read is not None
                 and entry.sent is not None
@@ -207,6 +212,7 @@ class FetchSession:
             else:
                 self.changed.add(entry)
         entries[position.partition] = entry
+        # A full request sets the reading order anew. Otherwise only a new entry needs a rank.
         if self.is_full or not entry.rank:
             entry.rank = next(self._ranks)
 

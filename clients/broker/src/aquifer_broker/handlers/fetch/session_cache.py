@@ -76,13 +76,16 @@ class SessionCache:
     ) -> None:
         self._services = services
         self._now_s = now_s
+        # Session id -> slot.
         self._by_id: dict[int, _Slot] = {}
-        # Both have the least recently used first.
+        # The slots with a connection and those without. Both have the least recently used first.
         self._by_client: OrderedDict[Client, _Slot] = OrderedDict()
         self._suspended: OrderedDict[_Slot, None] = OrderedDict()
+        # The size of all sessions, in partitions.
         self._weight = 0
+        # The number of changes so far that affect all topics, and of those that affect one topic.
         self._changes = self._topic_changes = 0
-        # The keys of each changed topic, the latest first.
+        # The name and id of each changed topic, the latest first.
         self._changed_topics: deque[tuple[TopicKey, ...]] = deque(maxlen=_REMEMBERED_TOPIC_CHANGES)
         services.view.on_change(self._on_cluster_change)
         services.logs.on_config_changed(self._on_log_config_change)
@@ -97,10 +100,9 @@ class SessionCache:
     ) -> FetchResponse:
         """Finds or opens a request's session, applies the request to it, and calls `fetch`.
 
-        A full fetch is served even if the cache has no room, but its session is not kept. A
-        response from `fetch` that lacks a session id is one that a quota has throttled.
+        A full fetch is served even if the cache has no room, but its session is not kept.
         """
-        if replica_id_of(call.body) >= 0:
+        if replica_id_of(call.body) >= 0:  # Followers' sessions are kept elsewhere.
             return await fetch(call)
         epoch = call.body.session_epoch
         # Only the epoch makes a fetch incremental; kafka-go sends the id -1.
@@ -108,7 +110,9 @@ class SessionCache:
         slot = self._slot_for(call, is_full=is_full)
         if isinstance(slot, ErrorCode):
             return {"error_code": slot, "responses": ()}
-        session, slot.is_busy, is_kept = slot.session, True, False
+        session = slot.session
+        slot.is_busy = True
+        keeps_session = False  # An early return or an exception ends the session.
         try:
             await session.update(call, is_full=is_full)
             has_room = self._make_room(slot)
@@ -122,13 +126,14 @@ class SessionCache:
             session.epoch = next_session_epoch(epoch)
             self._invalidate_stale_reads(slot, call)
             response = await fetch(call)
+            # A quota throttles a fetch by replacing its response with an empty one without an id.
             if "session_id" not in response:
                 self._on_throttled(slot, response)
-            is_kept = has_room
+            keeps_session = has_room
             return response
         finally:
             slot.is_busy, slot.used_s = False, self._now_s()
-            if not is_kept:
+            if not keeps_session:
                 self._drop(slot)
             elif call.client.gone:
                 self._suspend(slot)
@@ -136,9 +141,12 @@ class SessionCache:
     def _slot_for(self, call: Call[FetchRequest], *, is_full: bool) -> _Slot | ErrorCode:
         """Finds or creates a request's slot and attaches it to the connection, or returns an error.
 
-        A full fetch ends the session that it names, and reuses the connection's session if that has
-        no id. An incremental fetch must match its session's epoch and way of naming topics. Another
-        principal's session counts as unknown.
+        Two slots matter: `requested` is the one that the request's session id names, and `attached`
+        is the one that this connection used last. Another principal's session counts as unknown.
+
+        A full fetch ends the requested session and starts afresh. An incremental fetch continues
+        the requested session, and must match its epoch and its way of naming topics (by name or by
+        id).
         """
         client = call.client
         requested = self._by_id.get(call.body.session_id)
@@ -148,6 +156,7 @@ class SessionCache:
         if is_full:
             if requested is not None:
                 self._remove_id(requested)
+            # A session without an id is reused, so that its idle partitions are not read again.
             slot = attached if attached is not None and not attached.session.id else _Slot()
         elif requested is None:
             return ErrorCode.fetch_session_id_not_found
@@ -160,11 +169,9 @@ class SessionCache:
         if slot is not attached:
             if attached is not None:
                 self._suspend(attached)
-            self._unlink(slot)
-            slot.client, slot.unwatch = (
-                client,
-                client.watch(partial(self._suspend_if_disconnected, slot)),
-            )
+            self._unlink(slot)  # The slot may be suspended, or attached to another connection.
+            slot.unwatch = client.watch(partial(self._suspend_if_disconnected, slot))
+            slot.client = client
             self._by_client[client] = slot
         self._by_client.move_to_end(client)
         return slot
@@ -177,17 +184,20 @@ class SessionCache:
         """
         body, version = call.body, call.version
         cache_key = (
-            self._changes,
-            # This changes every `_REREAD_S`. Adding the port staggers the sessions' rereads.
+            self._changes,  # This counts the changes that affect all topics.
+            # This changes every `_REREAD_S`, because rereading idle partitions keeps their tails
+            # open. Adding the port staggers the sessions' rereads.
             (self._now_s() + call.client.port) // _REREAD_S,
-            self._services.security.cache.index,
+            self._services.security.cache.index,  # The ACLs.
             call.client.principal,
             zone_of(call.request.client_id) is None,
             version,
             body.isolation_level,
             hash(body.rack_id),
         )
-        missed, slot.topic_changes = self._topic_changes - slot.topic_changes, self._topic_changes
+        # The number of changes of single topics since this session's last fetch.
+        missed = self._topic_changes - slot.topic_changes
+        slot.topic_changes = self._topic_changes
         if cache_key != slot.cache_key or missed > len(self._changed_topics):
             slot.cache_key = cache_key
             slot.session.invalidate()
@@ -204,19 +214,24 @@ class SessionCache:
     def _make_room(self, slot: _Slot) -> bool:
         """Accounts for a session's current size in the cache, and returns False if it does not fit.
 
-        To make room it evicts suspended sessions, and then those unused for `_EVICTABLE_AFTER_S`.
-        Suspended sessions that are unused for so long are evicted in any case.
+        Sizes are *weights*, counted in partitions. A session is *expired* once it has been unused
+        for `_EVICTABLE_AFTER_S`.
         """
         capacity, weight = FETCH_SESSION_PARTITIONS.most, slot.session.size + _SESSION_WEIGHT
         if slot.session.has_long_name or weight > capacity:
             return False
-        unused_since_s = self._now_s() - _EVICTABLE_AFTER_S
-        while self._suspended and (first := next(iter(self._suspended))).used_s < unused_since_s:
+        expired_before_s = self._now_s() - _EVICTABLE_AFTER_S
+        # Suspended sessions that are expired are evicted even if there is room.
+        while self._suspended:
+            first = next(iter(self._suspended))
+            if first.used_s >= expired_before_s:
+                break
             self._drop(first)
+        # To make room, evict the other suspended sessions, and then expired ones with a connection.
         while self._weight - slot.weight + weight > capacity:
             candidates = (other for other in self._by_client.values() if not other.is_busy)
             oldest = next(iter(self._suspended), None) or next(candidates, None)
-            if oldest is None or (oldest.client is not None and oldest.used_s >= unused_since_s):
+            if oldest is None or (oldest.client is not None and oldest.used_s >= expired_before_s):
                 return False
             self._drop(oldest)
         self._weight += weight - slot.weight

@@ -25,16 +25,19 @@ async def wait_for_records(
     """Waits until the session's partitions have `missing_bytes` more to read than at their last read.
 
     It also returns at the deadline, when the client's long polls are ended (as on a disconnect),
-    and when reading a partition again might fail.
+    and when a partition has changed so that the next read might fail, as after a leader change.
     """
     wakeup = asyncio.Event()
+    # The entries whose partitions have changed, and whose new bytes are not counted yet.
     moved: set[SessionEntry] = set()
+    # The bytes that each entry has gained since its last read, as last counted.
     new_bytes: dict[SessionEntry, int] = {}
-    is_due = False
+    is_expired = False
 
     def on_moved(entry: SessionEntry) -> None:
-        # An append that is not committed yet must not wake this task. If `moved` has entries, a
-        # wakeup is already due, so the check is skipped.
+        """Queues a changed entry for counting, and wakes the task if the entry has news."""
+        # `_has_news` keeps an uncommitted append from waking the task. That check is needless while
+        # `moved` has entries, since the task is then about to run anyway.
         if moved:
             moved.add(entry)
         elif _has_news(entry.read, isolation):
@@ -42,8 +45,8 @@ async def wait_for_records(
             wakeup.set()
 
     def expire() -> None:
-        nonlocal is_due
-        is_due = True
+        nonlocal is_expired
+        is_expired = True
         wakeup.set()
 
     for entry in session.changed:
@@ -52,7 +55,7 @@ async def wait_for_records(
     unwatch = client.watch(wakeup.set)
     timer = asyncio.get_running_loop().call_at(deadline_s, expire)
     try:
-        while not (is_due or client.long_polls_ended):
+        while not (is_expired or client.long_polls_ended):
             while moved:
                 entry = moved.pop()
                 # The entry's new count replaces its earlier one.
@@ -93,18 +96,21 @@ def _is_stale(read: PartitionRead) -> bool:
 def _new_bytes(read: PartitionRead | None, isolation: FetchIsolation, missing_bytes: int) -> int:
     """Returns the bytes that became readable since `read`, up to the partition's limit.
 
-    It returns `missing_bytes`, which ends the wait, if reading again might fail, if the new records
-    span a segment roll, or if any new batch is enough.
+    If the wait should end whatever the exact size is, it returns `missing_bytes`, the amount that
+    the fetch still waits for.
     """
     if read is None or read.hosted is None or read.offsets is None:
         return 0
     if _is_stale(read):
-        return missing_bytes
+        return missing_bytes  # The next read might fail, and the consumer should hear of it.
     log, old_bound = read.hosted.log, read.offsets.bound(isolation)
     if (bound := log.upper_bound(isolation)) <= old_bound:
         return 0
-    # A first batch is returned whatever its size.
+    # What is left of the partition's limit. If the read found nothing, there is no limit, because a
+    # first batch is returned whatever its size.
     room_bytes = read.target.max_bytes - read.available_bytes if read.available_bytes else inf
-    if missing_bytes <= min(BATCH_HEADER_BYTES, room_bytes) or log.rolled_between(old_bound, bound):
+    any_batch_is_enough = missing_bytes <= min(BATCH_HEADER_BYTES, room_bytes)
+    # A read ends with its segment, so after a roll more waiting would not enlarge the response.
+    if any_batch_is_enough or log.rolled_between(old_bound, bound):
         return missing_bytes
     return int(max(0, min(room_bytes, log.size_between(old_bound, bound))))

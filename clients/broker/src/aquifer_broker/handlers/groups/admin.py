@@ -49,11 +49,12 @@ class DescribeGroupsHandler(ApiHandler):
         """
         groups = self._services.groups
         error = await groups.load(group_id)
-        group = groups.get(group_id)
+        group = groups.get(group_id)  # This finds only classic groups.
         state = GroupState.DEAD
         if error is ErrorCode.none and group is None:
             try:
-                if not groups.loaded(group_id) and await groups.offsets.has_offsets(group_id):
+                consumer_or_share_group = groups.loaded(group_id)
+                if not consumer_or_share_group and await groups.offsets.has_offsets(group_id):
                     state = GroupState.EMPTY
                 elif version >= 6:
                     error = ErrorCode.group_id_not_found
@@ -61,12 +62,11 @@ class DescribeGroupsHandler(ApiHandler):
                 error = coordinator_error_code(failure, ErrorCode.coordinator_load_in_progress)
         if error is not ErrorCode.none or group is None:
             return _described(group_id, error, state)
+        is_stable = group.state is GroupState.STABLE
         return {
             **_described(group_id, error, group.state),
             "protocol_type": group.protocol_type or "",
-            "protocol_data": (group.protocol_name or "")
-            if group.state is GroupState.STABLE
-            else "",
+            "protocol_data": (group.protocol_name or "") if is_stable else "",
             "members": _members(group),
         }
 
@@ -77,8 +77,8 @@ class ListGroupsHandler(ApiHandler):
     async def __call__(self, call: Call[ListGroupsRequest]) -> ListGroupsResponse:
         """Lists the groups that this broker coordinates and that pass the request's filters.
 
-        They are the classic groups, the ids that have only committed offsets, and the consumer and
-        share groups.
+        There are three sorts: classic groups, ids that have only committed offsets, and *heartbeat
+        groups*, which are the consumer and share groups.
         """
         groups = self._services.groups
         try:
@@ -93,6 +93,7 @@ class ListGroupsHandler(ApiHandler):
             key: group for key, group in heartbeat_groups.items() if key not in classic_groups
         }
         listed = [_listed(group_id, group) for group_id, group in classic_groups.items()]
+        # An id with only offsets is listed as an empty group, if this broker is its coordinator.
         listed += [
             _listed(group_id, None)
             async for group_id in in_turns(ids_with_offsets)

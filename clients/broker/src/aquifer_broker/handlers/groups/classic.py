@@ -73,8 +73,8 @@ class FindCoordinatorHandler(ApiHandler):
                 "error_code": ErrorCode.invalid_request,
                 "error_message": message,
             }
-        # An id that is too long is refused here, because this response has a message that can name
-        # the limit, and most of the client's later responses do not.
+        # An id that is too long is refused here, where an error message can name the limit. Most
+        # later responses to the client have no field for a message.
         try:
             if key_type == _KeyType.GROUP:
                 await self._services.groups.check_id(key)
@@ -206,7 +206,8 @@ class LeaveGroupHandler(ApiHandler):
         codes = self._services.groups.leave(body.group_id, leaving)
         if isinstance(codes, ErrorCode):
             return {"error_code": codes, "members": ()}
-        if ErrorCode.none in codes and (code := await self._services.groups.flush(body.group_id)):
+        any_has_left = ErrorCode.none in codes
+        if any_has_left and (code := await self._services.groups.flush(body.group_id)):
             return {"error_code": code, "members": ()}
         if not is_batch:
             return {"error_code": codes[0], "members": ()}

@@ -127,19 +127,19 @@ class GroupHeartbeatHandlers:
         names = (group_id, request.member_id, request.instance_id, request.rack_id)
         if any(name is not None and not name.strip() for name in names):
             raise InvalidRequestError("group, member, instance and rack ids must not be empty")
-        if request.epoch < (STATIC_LEAVE_EPOCH if request.instance_id else LEAVE_EPOCH):
+        lowest_epoch = STATIC_LEAVE_EPOCH if request.instance_id else LEAVE_EPOCH
+        if request.epoch < lowest_epoch:
             raise InvalidRequestError(f"member epoch {request.epoch} is invalid for this member")
         if request.epoch >= JOIN_EPOCH:
+            # `check_names` and `check` enforce limits on length. A leaving member is exempt.
             check_names(request.rack_id)
-            check(
-                SUBSCRIBED_NAME,
-                max(map(len, request.topics or ()), default=0),
-                ErrorCode.invalid_request,
-            )
+            longest_topic_name = max(map(len, request.topics or ()), default=0)
+            check(SUBSCRIBED_NAME, longest_topic_name, ErrorCode.invalid_request)
         if request.epoch == JOIN_EPOCH:
             check_names(request.member_id, request.instance_id, request.client_id)
             is_share = kind is GroupType.SHARE
-            if (request.topics, request.regex) == (None, None) or (is_share and not request.topics):
+            lacks_subscription = request.topics is None and request.regex is None
+            if lacks_subscription or (is_share and not request.topics):
                 raise InvalidRequestError("the first heartbeat needs a subscription")
             if not is_share and (request.rebalance_timeout_ms is None or request.owned != set()):
                 raise InvalidRequestError(
@@ -282,7 +282,7 @@ class GroupDescribeHandlers:
             "instance_id": member.instance_id,
             "subscribed_topic_regex": member.regex,
             "target_assignment": self._assignment(member.target),
-            # Only a member that uses the classic protocol has that timeout.
+            # Only a member that uses the classic protocol has a `classic_session_timeout_ms`.
             "member_type": _CLASSIC_MEMBER
             if member.classic_session_timeout_ms
             else _CONSUMER_MEMBER,

@@ -75,6 +75,7 @@ class OffsetCommitting[Body: OffsetCommitRequest | TxnOffsetCommitRequest](ApiHa
         An invalid offset gets its own error. The valid ones all get the outcome of the one commit.
         """
         topics: Sequence[_CommittedTopic] = call.body.topics
+        # The valid offsets, by topic name and partition.
         offsets: dict[tuple[str, int], GroupOffset] = {}
         results: list[list[OffsetCommitResponsePartition]] = []
         async for topic in in_turns(topics):
@@ -83,7 +84,7 @@ class OffsetCommitting[Body: OffsetCommitRequest | TxnOffsetCommitRequest](ApiHa
                 [
                     {
                         "partition_index": partition.partition_index,
-                        "error_code": self._take(topic, partition, retention_ms, offsets),
+                        "error_code": self._add_if_valid(topic, partition, retention_ms, offsets),
                     }
                     async for partition in in_turns(partitions)
                 ]
@@ -102,7 +103,7 @@ class OffsetCommitting[Body: OffsetCommitRequest | TxnOffsetCommitRequest](ApiHa
                 result["error_code"] = result["error_code"] or outcome
         return results
 
-    def _take(
+    def _add_if_valid(
         self,
         requested: _CommittedTopic,
         partition: _CommittedPartition,
@@ -163,7 +164,7 @@ class OffsetCommitHandler(OffsetCommitting[OffsetCommitRequest]):
                 body.group_id, identity, body.generation_id_or_member_epoch, offsets
             )
         except GroupLimitError:
-            raise
+            raise  # `_results` logs the limit and turns it into an error code.
         except Exception as error:
             logger.warning(
                 "offsets_not_committed", group=body.group_id, error=str(error) or "timed out"
@@ -201,7 +202,11 @@ class OffsetFetchHandler(ApiHandler):
     async def _groups(
         self, asked: Sequence[OffsetFetchRequestGroup], *, stable: bool
     ) -> list[OffsetFetchResponseGroup]:
-        """Returns the offsets of each group, and refuses the groups that follow a full response."""
+        """Returns the offsets of each group, until the response reaches the limit `OFFSET_FETCH`.
+
+        Once the estimated size of the response exceeds the limit, each remaining group gets an
+        error.
+        """
         answers: list[OffsetFetchResponseGroup] = []
         size_bytes, limit_error = 0, ErrorCode.none
         async for group in in_turns(asked):
@@ -234,6 +239,7 @@ class OffsetFetchHandler(ApiHandler):
         requested_topics = None if asked.topics is None else distinct_topics(asked.topics)
         error = self._services.placement.refusal(asked.group_id) or await self._check_member(asked)
         if error is ErrorCode.coordinator_not_available:
+            # After that code, librdkafka would leave the partitions idle until the next rebalance.
             error = _RETRY_OFFSET_FETCH
         committed: list[GroupOffset] = []
         pending: set[tuple[str, int]] = set()
@@ -272,11 +278,12 @@ class OffsetFetchHandler(ApiHandler):
     async def _check_member(
         self, requested: OffsetFetchRequest | OffsetFetchRequestGroup
     ) -> ErrorCode:
-        """Checks the member epoch that a consumer group's member sends from v9 on; returns the code.
+        """Returns the error for a request whose member id or member epoch is stale, or else NONE.
 
-        A request that names no member, or is not for a consumer or share group, needs no check.
+        Members of consumer groups send both from v9 on. A request that names no member, or is not
+        for a consumer or share group, needs no check.
         """
-        if isinstance(requested, OffsetFetchRequest):
+        if isinstance(requested, OffsetFetchRequest):  # Up to v7, which names no member.
             return ErrorCode.none
         if not requested.member_id or requested.member_epoch < 0:
             return ErrorCode.none
@@ -292,12 +299,11 @@ class OffsetFetchHandler(ApiHandler):
         """Reads a group's committed offsets for the known topics in `named`, or all if it is None."""
         if named is None:
             return await self._services.groups.offsets.fetch_offsets(group_id, None)
-        partitions = [
-            (topic.name, partition)
-            for requested in named
-            if (topic := self._services.find_topic(requested.topic_key)) is not None
-            for partition in requested.partition_indexes
-        ]
+        partitions: list[tuple[str, int]] = []
+        for requested in named:
+            topic = self._services.find_topic(requested.topic_key)
+            if topic is not None:
+                partitions += [(topic.name, index) for index in requested.partition_indexes]
         if not partitions:
             return []
         return await self._services.groups.offsets.fetch_offsets(group_id, partitions)
@@ -312,7 +318,8 @@ class OffsetFetchHandler(ApiHandler):
         by_partition = {(offset.topic, offset.partition): offset for offset in found}
         topics: list[OffsetFetchResponseTopics] = []
         for requested in named:
-            topic = self._services.find_topic(key := requested.topic_key)
+            key = requested.topic_key  # The topic's name or its id.
+            topic = self._services.find_topic(key)
             unknown_id = topic is None and not isinstance(key, str)
             code = ErrorCode.unknown_topic_id if unknown_id else ErrorCode.none
             name = topic.name if topic is not None else ""
@@ -346,18 +353,24 @@ class OffsetDeleteHandler(ApiHandler):
     """Handles OffsetDelete v0 (KIP-496)."""
 
     async def __call__(self, call: Call[OffsetDeleteRequest]) -> OffsetDeleteResponse:
-        """Deletes offsets of topics that no member consumes."""
+        """Deletes the requested offsets of a group, except in topics that a member consumes.
+
+        The offsets of a topic that has been deleted can be deleted too. Only a name that no topic
+        could have gets UNKNOWN_TOPIC_OR_PARTITION.
+        """
         body = call.body
         names = {topic.name for topic in body.topics}
         topic_errors = {
-            name: ErrorCode.unknown_topic_or_partition for name in names if _is_no_topic(name)
+            name: ErrorCode.unknown_topic_or_partition for name in names if _is_illegal_name(name)
         }
         try:
             groups = self._services.groups
             async with groups.writing(body.group_id):
+                # This token makes the deletion fail if another broker takes the group over.
                 coordination = self._services.placement.coordination(body.group_id)
                 error, subscribed = await self._refusal(body.group_id, names)
                 topic_errors |= dict.fromkeys(subscribed, ErrorCode.group_subscribed_to_topic)
+                # The dict drops repeated partitions and keeps their order.
                 deletable = {
                     (topic.name, partition.partition_index): None
                     for topic in body.topics
@@ -393,8 +406,8 @@ class OffsetDeleteHandler(ApiHandler):
     async def _refusal(self, group_id: str, names: set[str]) -> tuple[ErrorCode, set[str]]:
         """Returns the error for the whole group, and the topics whose offsets must not be deleted.
 
-        Those are the topics in `names` to which a member subscribes, or all of them if the
-        subscriptions are unknown.
+        A topic in `names` is protected if a member subscribes to it. If the subscriptions are
+        unknown, all topics in `names` are protected.
         """
         groups = self._services.groups
         has_offsets = await groups.offsets.has_offsets(group_id)
@@ -423,7 +436,7 @@ def _retention_ms(body: OffsetCommitRequest) -> int | None:
     return None if asked_ms == -1 else max(asked_ms, 0)
 
 
-def _is_no_topic(name: str) -> bool:
+def _is_illegal_name(name: str) -> bool:
     """Whether no topic can have the name. Offsets of a topic that no longer exists may be deleted."""
     return len(name) > _MAX_TOPIC_LENGTH or not (name.isascii() and name.isprintable())
 

@@ -32,16 +32,28 @@ class BatchAdmission:
     processing in all, and makes it yield to other requests now and then.
     """
 
-    __slots__ = ("_allow_zstd", "_id", "_lock", "_now_ms", "_records_to_name", "_repeats", "_work")
+    __slots__ = (
+        "_allow_zstd",
+        "_lock",
+        "_now_ms",
+        "_records_to_name",
+        "_repeats",
+        "_transactional_id",
+        "_work",
+    )
 
     def __init__(self, call: Call[ProduceRequest], clock: Clock) -> None:
         body, version, client = call.body, call.version, call.client
-        self._now_ms, self._id = clock.now_ms(), body.transactional_id
+        self._now_ms = clock.now_ms()
+        self._transactional_id = body.transactional_id
         self._allow_zstd = version >= ZSTD_SINCE
         self._work = RequestWork((client.principal, client.host))
+        # How many more invalid records the errors in the response may list.
         self._records_to_name = _MAX_NAMED_RECORDS
-        # Only the partitions of a transaction are handled concurrently.
+        # The lock keeps the checks in order. Only a transactional request needs it, because only
+        # its partitions are handled concurrently.
         self._lock = None if body.transactional_id is None else asyncio.Lock()
+        # The number of batches of each partition; None unless some partition has too many.
         self._repeats = _batches_by_partition(body)
 
     def check_repeats(self, key: TopicKey, index: int) -> None:
@@ -54,12 +66,15 @@ class BatchAdmission:
     ) -> list[BatchHeader]:
         """Validates batches in one step, and returns the headers of the leading ones that are plain.
 
-        A *plain* batch passes all checks and is stored unchanged. The caller must pass the batch
-        that ends the list to `check_repeats` and `validate`, which report any error. The list is
-        empty for a transactional request, and for one that repeats a partition too often or has
-        used up its budget.
+        A *plain* batch passes all checks and is stored unchanged. This fast path stops at the first
+        other batch and reports no error. The caller must pass that batch to `check_repeats` and
+        `validate`.
+
+        Returns no headers if the request is transactional, repeats a partition too often, or has
+        used up its processing budget.
         """
-        if self._repeats or self._lock is not None:
+        is_transactional = self._lock is not None
+        if self._repeats or is_transactional:
             return []
         if self._work.has_had_its_turn():
             await self._work.let_others_run()
@@ -94,7 +109,7 @@ class BatchAdmission:
                 self._lock.release()
         check_append_size(batch.size_bytes, config)
         if batch.is_transactional:
-            checked_id(self._id)
+            checked_id(self._transactional_id)  # Raises unless the request has a valid id.
         return batch
 
 

@@ -56,9 +56,13 @@ class DisklessWrites:
         self._span = span
         self._services = services
         self._client = client
+        # What the writers know of this Produce request. It is created with the first batch.
         self._request: WriteRequest | None = None
+        # The last topic that `destination` was called for, and its result.
         self._configured: tuple[TopicInfo, tuple[LogConfig, WalWriter]] | None = None
+        # The topics whose batches get a LogAppendTime when they are committed.
         self._log_append_time_topics: set[str] = set()
+        # Partition -> the future outcome of adding it to the producer's transaction.
         self._additions: dict[TopicIdPartition, Addition] = {}
 
     def destination(self, topic: TopicInfo) -> tuple[LogConfig, WalWriter]:
@@ -72,7 +76,9 @@ class DisklessWrites:
         if self._configured is None or self._configured[0] is not topic:
             services = self._services
             config = _log_config(tuple(topic.configs.items()), services.config.log_defaults)
-            if (writer := services.wal_writers.get(kind_of(topic.configs).sequencer)) is None:
+            # The sequencer is what assigns the topic's offsets: its leader or the coordinator.
+            writer = services.wal_writers.get(kind_of(topic.configs).sequencer)
+            if writer is None:
                 raise UnavailableError(
                     f"broker {services.config.node_id} cannot write WAL files;"
                     " set remote.log.storage.enable=true and the storage endpoints"
@@ -85,8 +91,9 @@ class DisklessWrites:
     def config_for_runs(self, topic: TopicInfo) -> LogConfig | None:
         """Returns a topic's log config if its batches may be added in runs, and otherwise None.
 
-        They may not if this broker cannot write them, or if a batch may have to wait (`drain`) for
-        earlier ones in the leader-based writer.
+        Runs are impossible if this broker cannot write WAL files for the topic. They are also ruled
+        out for a coordinated topic while the leader-based writer holds batches: the topic may just
+        have been converted, so each new batch must first wait for its predecessors in `drain`.
         """
         try:
             config, writer = self.destination(topic)
@@ -136,19 +143,18 @@ class DisklessWrites:
     ) -> None:
         """Waits for the producer's earlier leader-based batches, if `batch` takes another path.
 
-        There are such batches just after the topic was switched to classic or converted to
-        coordinated. `writer` is the WAL writer that will take `batch`, or None for a topic that is
-        not diskless.
+        Just after a leader-based topic was switched to classic or converted to coordinated, the
+        leader-based writer may still hold batches of the producer. `batch` must not overtake them.
+        `writer` is the WAL writer that will take `batch`, or None for a topic that is not diskless.
 
         Raises:
             NotLeaderError: One of the earlier batches failed.
         """
         leader_based_writer = self._services.wal_writers.get(Sequencer.LEADER, writer)
-        if (
-            leader_based_writer
-            and leader_based_writer is not writer
-            and not await leader_based_writer.drain(partition, batch, self._client)
-        ):
+        if not leader_based_writer or leader_based_writer is writer:
+            return
+        all_succeeded = await leader_based_writer.drain(partition, batch, self._client)
+        if not all_succeeded:
             raise NotLeaderError("an earlier batch of this producer failed")
 
     def seal(self) -> asyncio.Future[None] | None:
@@ -169,23 +175,24 @@ class DisklessWrites:
     ) -> Callable[[], PartitionProduceResponse]:
         """Buffers a transactional batch, and adds its partition to the transaction during the upload.
 
-        The commit learns the outcome from the future in `_additions`. If the addition fails, the
-        batch fails, and the writer fails the batches behind it. Older clients add their partitions
-        themselves. Returns the function that gives the batch's response.
+        The batch's commit waits for the outcome of that addition, through a future in `_additions`.
+        If the addition fails, the batch fails, and the writer fails the batches behind it.
+
+        Returns the function that gives the batch's response.
         """
         appender = self._services.transactions.appender
-        transactional_id, version = (
-            checked_id(request.options.transactional_id),
-            request.options.version,
-        )
+        transactional_id = checked_id(request.options.transactional_id)
+        version = request.options.version
         if version < IMPLICIT_ADD_FROM_VERSION:
+            # An older client has added the partition itself, with AddPartitionsToTxn.
             return partial(_response, await writer.add(partition, batch, request))
         producer = ProducerIdentity(batch.producer_id, batch.producer_epoch)
         added = self._additions[partition] = asyncio.get_running_loop().create_future()
+        # This value stays if the task is cancelled, or if the writer refuses the batch at once.
         failure: CommitResult | None = _INTERRUPTED
         try:
             write = await writer.add(partition, batch, request)
-            if write.result is None:
+            if write.result is None:  # The batch is buffered.
                 await appender.add_implicitly(partition, producer, transactional_id, version)
                 failure = None
         except TransactionError as error:
@@ -223,8 +230,9 @@ class DisklessWrites:
             # Closing the connection is the only way to notify a producer with acks=0.
             on_failure=client.leave if body.acks == 0 else None,
             has_left=None if body.acks == 0 else lambda: client.gone,
-            # A file must not stay open for the rest of a transactional request, whose partitions
-            # are added to the transaction during the upload.
+            # With `is_arriving`, a WAL file stays open for the rest of this request's batches. A
+            # transactional request must not delay the upload, because its partitions are added to
+            # the transaction during the upload.
             is_arriving=body.transactional_id is None,
         )
 

@@ -28,7 +28,11 @@ records, and the position in the request.
 def sequenced_batches(body: ProduceRequest) -> list[SequencedBatch]:
     """Returns the batches of idempotent producers in a request, read from their headers.
 
-    Returns none for a transactional request, where a gap in the sequence aborts the transaction.
+    Each is a tuple: a key for its producer and partition, its first sequence, its number of
+    records, and its position among all batches of the request.
+
+    The list is empty for a transactional request, where a gap in the sequence aborts the
+    transaction.
     """
     if body.transactional_id is not None:
         return []
@@ -63,8 +67,9 @@ class SequenceGaps:
     ) -> None:
         """Replaces a batch's sequence error in `results` by its predecessor's retriable error.
 
-        It also remembers each retriable error for the batch that follows. An error is used only
-        once, so a real gap shows on the retry.
+        For example, if the batch with sequences 0 to 9 times out, that error is remembered under
+        sequence 10. If the batch that starts at 10 is then out of order, it gets the timeout
+        instead. A remembered error is used only once, so a real gap shows on the retry.
         """
         for key, first_sequence, record_count, position in batches:
             result = results[position]

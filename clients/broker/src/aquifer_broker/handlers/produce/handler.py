@@ -99,7 +99,7 @@ class ProduceHandler:
         The response is `Deferred` if it must wait for replication or for diskless commits. A
         request with acks=0 gets no response, and an error closes its connection.
         """
-        self._services.hot.seen()
+        self._services.hot.seen()  # Remote reads give way while there is live traffic.
         body = call.body
         commits = PendingCommits(millis(body.timeout) / 1000)
         admission = BatchAdmission(call, self._services.clock)
@@ -113,7 +113,8 @@ class ProduceHandler:
         if body.transactional_id is not None or not all(
             target.kind.is_diskless for target in targets
         ):
-            # Pacing may pause a connection only if that delays nothing but plain diskless batches.
+            # The broker paces diskless producers by pausing their connections. That must not delay
+            # a transaction or a batch of another kind of topic.
             call.client.may_pause = False
         outcomes = await self._append_all(
             call, targets, admission=admission, commits=commits, diskless=diskless
@@ -124,26 +125,29 @@ class ProduceHandler:
                 traced.end_after(diskless_done, outcomes)
             _close_on_failure(outcomes)
             return None
-        # A deferred response must not keep the request's records in memory.
+        # `respond` builds the response, perhaps much later. It gets only each topic's key and
+        # number of batches, so that it does not keep the request's records in memory.
         topics = [(topic.topic_key, len(topic.partition_data)) for topic in body.topic_data]
         respond = partial(
             self._response, call.client.listener, topics, outcomes, sequenced_batches(body)
         )
         if traced is not None:
             respond = partial(traced.end_with, respond)
-        if commits or diskless_done is not None:
-            # A deferred response is weighed by its batches. librdkafka sends one batch per request,
-            # and a connection must be allowed enough of those to fill a WAL file.
-            weight = min(sum(count or 1 for _, count in topics), DEFAULT_WEIGHT)
-            windows, client = self._services.windows, call.client
-            if windows is not None and windows.sent(
-                client, call.request.client_id, diskless.batches
-            ):
-                respond = partial(_in_window, windows, client, respond)
-                if body.transactional_id is not None:
-                    respond = partial(_in_transaction, windows, client, respond)
-            return Deferred(partial(_when_committed, commits, diskless_done, respond), weight)
-        return respond()
+        if not commits and diskless_done is None:
+            return respond()
+
+        # A connection stops reading requests once its unsent responses weigh too much. A response
+        # with few batches weighs little, because librdkafka sends one batch per request and needs
+        # many requests in flight to fill a WAL file.
+        weight = min(sum(count or 1 for _, count in topics), DEFAULT_WEIGHT)
+        # `windows` tracks the requests that each diskless producer has in flight, to time uploads.
+        # If `sent` returns True, `windows` must also be told of the response.
+        windows, client = self._services.windows, call.client
+        if windows is not None and windows.sent(client, call.request.client_id, diskless.batches):
+            respond = partial(_in_window, windows, client, respond)
+            if body.transactional_id is not None:
+                respond = partial(_in_transaction, windows, client, respond)
+        return Deferred(partial(_when_committed, commits, diskless_done, respond), weight)
 
     def _response(
         self,
@@ -194,6 +198,7 @@ class ProduceHandler:
             )
         outcomes: list[_Outcome] = []
         for target, batches in batches_by_target:
+            # The fast path takes as many leading batches as it can, and `append` takes the rest.
             run_outcomes = await self._append_plain(call, target, batches, admission, diskless)
             outcomes += run_outcomes
             for data in batches[len(run_outcomes) :]:
@@ -253,7 +258,8 @@ class ProduceHandler:
         key, topic = target.key, target.topic
         assert isinstance(topic, TopicInfo)
         assert data.records is not None
-        # Any broker takes a diskless batch, with or without a replica.
+        # Any broker takes a diskless batch, so `hosted` is None for it. Any other batch needs the
+        # partition's leader, and has no WAL `writer`.
         hosted = (
             None
             if target.kind.is_diskless
@@ -270,6 +276,7 @@ class ProduceHandler:
                 config, writer = hosted.log.config, None
                 partition, epoch = hosted.topic_id_partition, hosted.leader_epoch
             batch = await admission.validate(data.records, config)
+            # If the topic has just changed its kind, the producer's earlier batches go first.
             await diskless.drain(partition, batch, writer)
             if writer is not None:
                 return await diskless.add(call, writer, partition, batch)
@@ -298,6 +305,8 @@ class ProduceHandler:
             "log_start_offset": info.log_start_offset,
             "record_errors": (),
         }
+        # Even acks=1 waits for replication while this broker withdraws, because a follower that
+        # lacks the batch may take over. `acknowledge_early` is False then.
         if acks_all or (body.acks == 1 and not hosted.acknowledge_early(info.last_offset)):
             commits.add(hosted, info.last_offset, epoch, partial(_after_replication, appended))
         return appended
@@ -305,7 +314,11 @@ class ProduceHandler:
     def _refusal(
         self, call: Call[ProduceRequest], target: _Target, index: int, code: ErrorCode
     ) -> PartitionProduceResponse:
-        """Returns a refused batch's response, with a link's reason or the broker to turn to, if any."""
+        """Returns the response for a batch that is refused with `code`.
+
+        A linked topic's refusal gets a message that explains it. NOT_LEADER_OR_FOLLOWER names the
+        broker to use instead, if there is one.
+        """
         topic = target.topic
         if code is ErrorCode.policy_violation and target.linked and isinstance(topic, TopicInfo):
             return refused(index, code, target.linked.refusal(topic.name))
@@ -320,7 +333,8 @@ class ProduceHandler:
     def _target(self, key: TopicKey) -> _Target:
         """Resolves a topic's name or id to the topic, or to the error that all its batches get."""
         topic = self._services.find_topic(key)
-        if (topic.name if topic else key) in INTERNAL_TOPICS:
+        name = topic.name if topic else key
+        if name in INTERNAL_TOPICS:
             return _Target(key, ErrorCode.invalid_topic_exception)
         if topic is not None:
             return _Target(key, topic, kind_of(topic.configs), link_of(topic.configs))
@@ -341,15 +355,16 @@ class ProduceHandler:
         if data.records is None:
             return ErrorCode.invalid_record
         if not isinstance(topic, TopicInfo):
-            return topic
+            return topic  # The error of the topic's lookup.
         if (info := topic.partition(data.index)) is None:
             return ErrorCode.unknown_topic_or_partition
         if target.linked:
             # A linked topic that is sealed is about to become writable, so its producers retry.
             is_sealed = target.linked.is_sealed
             return ErrorCode.not_leader_or_follower if is_sealed else ErrorCode.policy_violation
-        # A producer is sent to another broker if this one is draining or the partition has moved,
-        # but not with acks=0, where a refusal would lose the batch.
+        # This broker could take any diskless batch. It still sends the producer elsewhere if it has
+        # withdrawn or is leaving, or if Metadata has begun to name another broker for the
+        # partition. With acks=0 it does not, because a refusal would lose the batch.
         is_sent_away = acks != 0 and (
             (services.view.is_draining and services.sends_away(topic, data.index))
             or target.kind.has_moved(services.view, call, topic, info, self._node_id)
@@ -360,9 +375,10 @@ class ProduceHandler:
 def _in_window(
     windows: ProducerWindows, client: Client, respond: Callable[[], ProduceResponse]
 ) -> ProduceResponse:
-    """Builds a response, reports it to `windows`, and adds the pause that pacing asks for.
+    """Builds a response, and tells `windows` that the client has one request less in flight.
 
-    The pause is sent as a throttle time.
+    `windows` may ask the producer to pause before its next request. The pause is sent as a throttle
+    time.
     """
     pause_ms, response = windows.responded(client), respond()
     # There is no pause after an error, because the producer may need this connection for metadata.

@@ -41,9 +41,11 @@ class ProduceSampler:
         self, rule: SamplingRule | None, now_s: Callable[[], float] = time.monotonic
     ) -> None:
         self._ratio = 0.0 if rule is None else rule.ratio
+        # Whether the token buckets decide, instead of the ratio.
         self._is_limited = rule is not None and rule.is_default
         self._now_s = now_s
-        # Token buckets, each kept as the time from which it has a token.
+        # The broker's token bucket, and those of the topics by the hash of their name or id. A
+        # bucket is stored as one number: the time at which it next has a token.
         self._free_s = -float("inf")
         self._topic_free_s: dict[int, float] = {}
 
@@ -68,8 +70,9 @@ class ProduceSampler:
     def _charge(self, body: ProduceRequest, now_s: float) -> None:
         """Takes a token for each traced batch from its topic's bucket and from the broker's.
 
-        Taking a token postpones the time at which the bucket next has one. A bucket is full if that
-        time is `_BURST_S` in the past.
+        A bucket is stored as the time at which it next has a token. At 10 tokens a second, taking a
+        token moves that time 0.1 s later. The time is never counted from more than `_BURST_S` ago,
+        which limits the burst after a quiet period.
         """
         if len(self._topic_free_s) > _MAX_TOPICS:
             self._topic_free_s.clear()
@@ -77,8 +80,8 @@ class ProduceSampler:
         batches = Counter(hash(key) for key, _ in _traced_batches(body))
         for key, count in batches.items():
             free_s = max(self._topic_free_s.get(key, full_s), full_s) + count / _TOPIC_BATCHES_PER_S
-            # The debt is capped, because a busy topic is also charged for requests that were traced
-            # for other topics' sake.
+            # A topic waits at most `_BURST_S` for its next token. Without this cap a busy topic
+            # could wait ever longer, as it also pays for requests that other topics got traced.
             self._topic_free_s[key] = min(free_s, now_s + _BURST_S)
         self._free_s = max(self._free_s, full_s) + max(batches.total(), 1) / _BROKER_BATCHES_PER_S
 
@@ -129,7 +132,8 @@ class ProduceTrace:
     ) -> None:
         """Ends the span of a request with acks=0, which gets no response.
 
-        If the request has diskless batches, `stored` is their completion, and the span ends then.
+        The span ends when the future `stored` is done, which means that the request's diskless
+        batches have their results. Without diskless batches `stored` is None, and it ends at once.
         """
 
         def end(_: object = None) -> None:
@@ -176,8 +180,10 @@ def _batch(key: TopicKey, topic: TopicInfo | None, data: PartitionProduceData) -
     }
     if topic is not None and topic.partition(data.index) is not None:
         attributes |= partition_attributes(topic.id_of(data.index))
-    elif topic is not None or isinstance(key, str):
-        attributes[semconv.TOPIC.key] = str(key) if topic is None else topic.name
+    elif topic is not None:
+        attributes[semconv.TOPIC.key] = topic.name
+    elif isinstance(key, str):
+        attributes[semconv.TOPIC.key] = key
     has_header = len(records) >= _LAST_OFFSET_DELTA.size
     return _Batch(attributes, _LAST_OFFSET_DELTA.unpack_from(records)[0] if has_header else -1)
 

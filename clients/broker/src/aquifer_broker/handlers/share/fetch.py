@@ -67,7 +67,9 @@ class ShareHandlers:
         A request that fails as a whole is answered after a short delay, since clients repeat it at
         once.
         """
-        body, requested, started_s = call.body, _requested(call.body), time.monotonic()
+        body = call.body
+        requested = _requested(body)  # Partition -> its acknowledgement batches, if any.
+        started_s = time.monotonic()
         try:
             limits = self._limits(call)
             if body.share_session_epoch == OPEN_EPOCH and any(requested.values()):
@@ -80,18 +82,15 @@ class ShareHandlers:
         for topic in body.forgotten_topics_data:
             for number in topic.partitions:
                 session.forget(partition_key(topic.topic_id, number))
-        results = {
-            key: _fetched_partition(key, outcome)
-            for key, outcome in (await self._acknowledge(session, call, requested)).items()
-        }
+        acknowledged = await self._acknowledge(session, call, requested)
+        results = {key: _fetched_partition(key, outcome) for key, outcome in acknowledged.items()}
         if session.fetching and limits.max_records > 0:
             async with self._services.partitions.readers:
                 outcomes = await self._read(session, call, limits, started_s)
             for key, outcome in outcomes.items():
-                results[key] = {
-                    **(results.get(key) or _fetched_partition(key, no_error())),
-                    **outcome,
-                }
+                # The session also reads partitions that this request does not name.
+                without_records = results.get(key) or _fetched_partition(key, no_error())
+                results[key] = {**without_records, **outcome}
         return self._fetch_response(body, results)
 
     async def acknowledge(self, call: Call[ShareAcknowledgeRequest]) -> ShareAcknowledgeResponse:
@@ -162,8 +161,9 @@ class ShareHandlers:
                     raise GroupError(ErrorCode.invalid_record_state, f"the group has {name}=false")
             await self._shares.acknowledge(session, key, acknowledgements)
 
-        keys, failures = self._authorize(call, [key for key in requested if requested[key]])
-        failures |= await _failures({key: apply(key) for key in keys})
+        with_acknowledgements = [key for key in requested if requested[key]]
+        allowed, failures = self._authorize(call, with_acknowledgements)
+        failures |= await _failures({key: apply(key) for key in allowed})
         if body.share_session_epoch == CLOSE_EPOCH:
             await self._shares.close(session)
         return {key: failures.get(key) or no_error() for key in requested}
@@ -189,10 +189,9 @@ class ShareHandlers:
     ) -> Mapping[PartitionKey, ErrorFields | ReadResult]:
         """Acquires records from the session's partitions, and returns each one's records or error.
 
-        The partitions' share state is loaded first, and one that is still loading is skipped. That
-        time counts towards the request's maximum wait, because clients derive their timeout from
-        that wait. Errors shorten the wait to `_FAILURE_DELAY_S`, and a read that yields only errors
-        is delayed by as much.
+        The share state of each partition is loaded first. Partitions that are not loaded in time
+        are skipped. Loading counts towards the request's maximum wait, because clients derive their
+        request timeout from that wait.
         """
         deadline_s = started_s + limits.max_wait_s
         keys, failures = self._authorize(call, list(session.fetching))
@@ -207,11 +206,13 @@ class ShareHandlers:
         failures |= await _failures(loads)
         wait_s = deadline_s - time.monotonic()
         if failures:
+            # The client should hear of the errors soon.
             wait_s = min(wait_s, _FAILURE_DELAY_S)
         keys = [key for key in keys if key not in session.loading]
         read = ShareRead(self._services, session, replace(limits, max_wait_s=wait_s), keys)
         await read.run()
         if read.results and not any("records" in result for result in read.results.values()):
+            # The read found only errors, after which the client would fetch again at once.
             await asyncio.sleep(_FAILURE_DELAY_S)
         return {**failures, **read.results}
 
@@ -304,7 +305,8 @@ def _acknowledgements(batches: Sequence[_Batch], *, renews: bool) -> list[Acknow
     for batch in batches:
         offset, types = batch.first_offset, batch.acknowledge_types
         offset_count = batch.last_offset - offset + 1
-        if offset_count < 1 or offset <= (runs[-1].last if runs else -1):
+        previous_last_offset = runs[-1].last if runs else -1
+        if offset_count < 1 or offset <= previous_last_offset:
             raise InvalidRequestError("acknowledged offsets must ascend without overlapping")
         if len(types) not in (1, offset_count) or min(types) < 0 or max(types) > highest_type:
             raise InvalidRequestError("give one valid acknowledgement type, or one per offset")

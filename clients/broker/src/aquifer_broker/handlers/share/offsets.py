@@ -51,8 +51,8 @@ _LAG_TIMEOUT_S: Final = 5.0
 async def initial_offset(services: BrokerServices, group_id: str, hosted: Partition) -> int:
     """Returns the offset at which a share group starts a partition, by `share.auto.offset.reset`.
 
-    With `by_duration`, it is the first record of that period, or the high watermark if there is
-    none.
+    With a setting such as `by_duration:PT1H`, it is the offset of the first record of the last
+    hour, or the high watermark if there is no such record.
     """
     strategy = services.groups.configs.value(group_id, "share.auto.offset.reset")
     latest = hosted.log.high_watermark
@@ -60,6 +60,7 @@ async def initial_offset(services: BrokerServices, group_id: str, hosted: Partit
         return hosted.log.log_start_offset if strategy == "earliest" else latest
     partition = hosted.topic_id_partition
     since_ms = max(0, services.clock.now_ms() - duration_ms)
+    # The broker sends ListOffsets to itself, whose handler also searches remote segments.
     offsets = await _list_offsets(
         services, services.config.node_id, partition.topic, [partition.partition], since_ms
     )
@@ -181,16 +182,18 @@ class ShareOffsetsHandlers:
     async def _describe_group(
         self, requested: DescribeShareGroupOffsetsRequestGroup
     ) -> list[DescribeShareGroupOffsetsResponseTopic]:
-        """Describes a group's requested partitions, or all that have a start offset if it names none.
+        """Describes the start offsets and lags of one group's requested partitions.
 
-        It raises if this broker is not the group's coordinator.
+        If the request has no list of topics, it describes all partitions that have a start offset.
         """
+        # The result is not needed. The call raises if this broker is not the group's coordinator.
         self._services.placement.coordination(requested.group_id)
         await self._groups.check_id(requested.group_id)
         states_by_topic: dict[str, dict[int, ShareState]] = {}
         for state in await self._groups.states.shares(requested.group_id):
             if state.start_offset >= 0 and (topic := self._view.topic_by_id(state.topic_id)):
                 states_by_topic.setdefault(topic.name, {})[state.partition] = state
+        # Topic name -> the numbers of the partitions to describe, as an ordered set.
         partitions_by_topic: dict[str, dict[int, None]] = {}
         if requested.topics is None:
             partitions_by_topic = {
@@ -200,7 +203,9 @@ class ShareOffsetsHandlers:
             partitions_by_topic.setdefault(requested_topic.topic_name, {}).update(
                 dict.fromkeys(requested_topic.partitions)
             )
-        # Only topics with state need their leaders' end offsets, so only they are run concurrently.
+        # For a topic with state, the lag needs requests to the leaders, so those topics are
+        # described concurrently. The other topics need no I/O, and are described one by one at the
+        # end.
         with_state = [name for name in partitions_by_topic if name in states_by_topic]
         described = await asyncio.gather(
             *(
@@ -219,9 +224,11 @@ class ShareOffsetsHandlers:
     ) -> DescribeShareGroupOffsetsResponseTopic:
         """Returns the start offset and lag of a topic's partitions `numbers`, with -1 where unknown.
 
-        The lag needs each partition's end offset, which is requested from its leader.
+        `states` has the group's state by partition number. The lag needs each partition's end
+        offset, which is requested from its leader.
         """
         topic = self._view.topic(name)
+        # The metadata of the partitions that have state and still exist.
         infos = {number: info for number in states if topic and (info := topic.partition(number))}
         end_offsets: dict[int, int] = {}
         for leader in {info.leader for info in infos.values() if info.leader >= 0}:

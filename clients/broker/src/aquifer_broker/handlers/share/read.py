@@ -72,6 +72,7 @@ class ShareRead:
         self._session = session
         self._limits = limits
         self._remaining_records = limits.max_records
+        # Set when another attempt may succeed, or when the long poll must end.
         self._changed = asyncio.Event()
         level = services.groups.configs.value(session.group_id, "share.isolation.level")
         self._isolation = (
@@ -79,6 +80,7 @@ class ShareRead:
             if level == "read_committed"
             else FetchIsolation.HIGH_WATERMARK
         )
+        # The group's state in each of the partitions, for those whose state is loaded.
         self._shares = {
             key: share for key in keys if (share := session.attached.get(key)) and share.is_ready
         }
@@ -103,6 +105,7 @@ class ShareRead:
                 if self.results or is_last:
                     return
                 retry_s = loop.time() + _STORAGE_POLL_S if must_poll else deadline_s
+                # If `_changed` is set already, the wait below does not yield to other tasks.
                 await asyncio.sleep(0)
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(min(deadline_s, retry_s)):
@@ -111,8 +114,9 @@ class ShareRead:
     async def _attempt(self, min_bytes: int) -> bool:
         """Reads the partitions once, and acquires records if at least `min_bytes` are available.
 
-        Returns whether the caller should poll again soon, because no event may announce the next
-        chance: a read was remote, or retention overtook it.
+        Returns True if the caller should try again soon without waiting for `_changed`. That is so
+        after a remote read, and after a read whose offset retention had just deleted, because no
+        event may follow either.
         """
         limits, wanted_records = self._limits, self._remaining_records
         reads: dict[PartitionKey, PartitionRead] = {}
@@ -125,17 +129,20 @@ class ShareRead:
             reader=self._session.client,
         ) as fetch_pass:
             for key, share in self._shares.items():
+                # Even with enough records, further partitions are read until `min_bytes` is reached
+                # or waiting for more bytes is pointless.
                 if wanted_records <= 0 and (missing_bytes <= 0 or fetch_pass.cut_short):
                     break
                 if target := self._target(key, share, wanted_records):
                     read = reads[key] = await fetch_pass.read(target)
-                    missing_bytes = 0 if read.remote else missing_bytes - read.available_bytes
-                    # A remote read may time out, so it leaves half of the records to other partitions.
-                    wanted_records -= (
-                        wanted_records // 2
-                        if read.remote
-                        else read.size_bytes // share.record_bytes
-                    )
+                    if read.remote:
+                        # A remote read never waits for `min_bytes`. It may time out, so it leaves
+                        # half of the wanted records to other partitions.
+                        missing_bytes = 0
+                        wanted_records -= wanted_records // 2
+                    else:
+                        missing_bytes -= read.available_bytes
+                        wanted_records -= read.size_bytes // share.record_bytes
             for download in fetch_pass.downloads:
                 download.add_done_callback(lambda _: self._changed.set())
             is_remote = any(read.remote for read in reads.values())
@@ -162,6 +169,7 @@ class ShareRead:
             self.results[key] = {"error_code": ErrorCode.not_leader_or_follower}
             return None
         log = share.hosted.log
+        # The window first forgets the offsets that retention or a truncation has removed.
         share.window.fit(log.log_start_offset, log.log_end_offset)
         offset = share.window.next_offset()
         if offset is None or offset >= log.upper_bound(self._isolation):
@@ -171,7 +179,8 @@ class ShareRead:
             topic=share.hosted.topic_id_partition,
             partition=key[1],
             fetch_offset=offset,
-            # With enough records from other partitions, the read only measures what is available.
+            # If no more records are wanted, a limit of 0 makes the read only measure the available
+            # bytes, which count towards `min_bytes`.
             max_bytes=records * share.record_bytes + _READ_MARGIN_BYTES if records > 0 else 0,
             by_id=True,
         )
@@ -179,10 +188,11 @@ class ShareRead:
     def _acquire(self, key: PartitionKey, read: PartitionRead) -> None:
         """Acquires records of a read for this member, and puts their batches into `results`.
 
-        If it gets none and the partition's next offset has moved, as when another member took them,
-        it triggers another attempt.
+        Another member may have acquired the records during the read. In that case it acquires
+        nothing, and triggers another attempt from the partition's new next offset.
         """
         share, session = self._shares[key], self._session
+        # During the read, the partition or the client may have gone away.
         if share.is_stale or key not in session.fetching or session.client.long_polls_ended:
             return
         data = read.records
@@ -208,9 +218,9 @@ class ShareRead:
         batches = [batch for batch in batches if _overlaps(batch, acquired)]
         # Copied, so that the response does not keep the rest of the read in memory.
         records = b"".join([batch.data for batch in batches])
-        share.record_bytes = (
-            len(records) // sum(batch.last_offset_delta + 1 for batch in batches) + 1
-        )
+        # Update the estimate that sizes the next read. Adding 1 keeps it above zero.
+        offset_count = sum(batch.last_offset_delta + 1 for batch in batches)
+        share.record_bytes = len(records) // offset_count + 1
         self._remaining_records -= sum(run.last_offset - run.first_offset + 1 for run in acquired)
         self.results[key] = {
             "records": records,

@@ -64,7 +64,11 @@ class AddPartitionsToTxnHandler(ApiHandler):
     """Serves AddPartitionsToTxn: v0 to v3 for producers, v4 and v5 for partition leaders."""
 
     async def __call__(self, call: Call[AddPartitionsToTxnRequest]) -> AddPartitionsToTxnResponse:
-        """Adds all partitions of a transaction or none."""
+        """Adds partitions to transactions. For each transaction, all are added or none.
+
+        Up to v3, a producer sends its one transaction. From v4, a partition leader sends several,
+        and may ask only to verify that the partitions were added.
+        """
         body = call.body
         if call.version < 4:
             producer = ProducerIdentity(
@@ -111,6 +115,7 @@ class AddPartitionsToTxnHandler(ApiHandler):
         Args:
             key: The transactional id.
         """
+        # Every partition starts as unknown. `results` overrides that for the partitions that exist.
         codes = {
             (topic.name, index): ErrorCode.unknown_topic_or_partition
             for topic in topics
@@ -122,7 +127,8 @@ class AddPartitionsToTxnHandler(ApiHandler):
             if (topic := self._services.view.topic(name)) and topic.partition(index)
         }
         results = dict.fromkeys(existing, ErrorCode.operation_not_attempted)
-        # A linked partition has no log that could take the marker.
+        # A partition that a link copies is read-only, so no transaction marker could be written to
+        # it.
         linked = [
             partition
             for partition in existing
@@ -130,7 +136,8 @@ class AddPartitionsToTxnHandler(ApiHandler):
             and is_being_copied(topic.configs)
         ]
         results |= dict.fromkeys(linked, ErrorCode.policy_violation)
-        if len(existing) == len(codes) and not linked:
+        all_exist = len(existing) == len(codes)
+        if all_exist and not linked:
             try:
                 results = await self._services.transactions.coordinator.verify(
                     key, producer, existing, add=add
@@ -201,6 +208,7 @@ class TxnOffsetCommitHandler(OffsetCommitting[TxnOffsetCommitRequest]):
                 offsets,
                 group_id=body.group_id,
                 member=(identity, body.generation_id_or_member_epoch),
+                # From v5, this request also does the work of AddOffsetsToTxn (KIP-890).
                 add=call.version >= 5,
             )
         except TransactionError as error:
@@ -217,8 +225,8 @@ class TxnOffsetCommitHandler(OffsetCommitting[TxnOffsetCommitRequest]):
         with coordinator_errors():
             await self._services.groups.check_id(group_id)
             check(TRANSACTIONAL_ID, len(transactional_id.encode()), ErrorCode.invalid_request)
-            # A longer group id has passed `check_id` only because the database holds it already.
-            # Such an id compresses, so the limit on both ids together is not applied to it.
+            # `check_id` accepts a group id above the limit only if the database already holds it.
+            # Such an id fits because it compresses, so the limit on both ids is not applied to it.
             if (group_bytes := stored_id_bytes(group_id)) <= GROUP_ID.most:
                 size_bytes = stored_id_bytes(transactional_id) + group_bytes
                 check(TRANSACTIONAL_AND_GROUP_ID, size_bytes, ErrorCode.invalid_group_id)
@@ -231,7 +239,11 @@ class EndTxnHandler:
         self._coordinator = services.transactions.coordinator
 
     async def __call__(self, call: Call[EndTxnRequest]) -> EndTxnResponse:
-        """Responds once the decision is durable."""
+        """Commits or aborts a transaction, and responds once that decision is durable.
+
+        From v5 every transaction bumps the producer's epoch (KIP-890), and the response has the id
+        and epoch to use next.
+        """
         body, code, producer = call.body, ErrorCode.none, NO_PRODUCER
         try:
             producer = await self._coordinator.end(

@@ -43,7 +43,8 @@ class InitProducerIdHandler(ApiHandler):
         services = self._services
         expected = ProducerIdentity(body.producer_id, body.producer_epoch)
         # A producer must send both its current id and its epoch, or -1 for both.
-        if body.transactional_id == "" or expected.count(-1) == 1:
+        sends_only_one = (body.producer_id == -1) != (body.producer_epoch == -1)
+        if body.transactional_id == "" or sends_only_one:
             raise TransactionError(ErrorCode.invalid_request)
         if body.transactional_id is None:
             return ProducerIdentity(await services.producer_ids.allocate(), 0)

@@ -48,8 +48,10 @@ def append_records(
             size_bytes=0,
         )
     batches = analyzed.batches
-    # The data batches of one append come from one segment, so they are of one kind.
+    # Whether the data batches are placeholders; None if there are only control batches. The first
+    # data batch decides, because the batches of one append come from one segment.
     is_diskless: bool | None = None
+    # For each batch: its transaction marker, and its coordinates if it is a placeholder.
     markers: list[EndTxnMarker | None] = []
     coordinates: list[Coordinates | None] = []
     extra_bytes = 0  # By how much the real batches are larger than their placeholders.
@@ -65,15 +67,19 @@ def append_records(
                 extra_bytes += batch_coordinates.size_bytes - batch.size_bytes
         markers.append(marker)
         coordinates.append(batch_coordinates)
-    if origin is not AppendOrigin.REPLICATION and (
-        earlier_append := _admit(state, batches, markers, coordinates[0], origin)
-    ):
+
+    # Only a leader checks producers and detects retries. A follower copies what it gets.
+    is_leader = origin is not AppendOrigin.REPLICATION
+    earlier_append = _admit(state, batches, markers, coordinates[0], origin) if is_leader else None
+    if earlier_append:
         return earlier_append
     plan = _plan(state, analyzed, leader_epoch, origin, now_ms)
     first_offset, last_offset = plan.batches[0].base_offset, plan.batches[-1].last_offset
-    if origin is AppendOrigin.REPLICATION and not is_diskless and _has_holes(state, batches):
-        state.note_compacted()
+    if not is_leader and not is_diskless and _has_holes(state, batches):
+        state.note_compacted()  # The leader has compacted these batches.
+
     segment = _segment_for(state, resources, plan, plan.size_bytes + extra_bytes, now_ms)
+    # A segment must not mix placeholders with inline records.
     if is_diskless is not None and is_diskless != (segment in state.segments.diskless):
         segment = _change_kind(state, resources, first_offset, now_ms)
     segment.append(plan.pieces, plan.batches, plan.size_bytes)
@@ -81,7 +87,8 @@ def append_records(
         state, segment, plan, zip(batches, plan.batches, markers, coordinates, strict=True)
     )
     state.log_end_offset = last_offset + 1
-    if origin is not AppendOrigin.REPLICATION:
+    if is_leader:
+        # A leader keeps its latest appends in memory, for followers and consumers that keep up.
         offsets = range(first_offset, last_offset + 1)
         resources.recent.add(state.recent, offsets, plan.pieces, plan.size_bytes)
     resources.on_grown(plan.size_bytes)
@@ -103,10 +110,11 @@ def _admit(
     coordinates: Coordinates | None,
     origin: AppendOrigin,
 ) -> AppendInfo | None:
-    """Checks a leader's append against the producer state and, for a placeholder, the WAL floor.
+    """Decides whether a leader may write an append, and raises if it must not.
 
-    Returns the result of the first append if this one is a duplicate, and None if it may be
-    written. A failed check raises.
+    Returns None if the append may be written. If it repeats an earlier append, it returns the
+    result of that earlier append. A repeat is recognised by a placeholder's coordinates, or by the
+    producer's sequence numbers. A new placeholder's WAL file must be above the floor.
 
     Args:
         coordinates: Where the first batch is in a WAL file, or None if it is not a placeholder. It is
@@ -154,8 +162,8 @@ def _segment_for(
 ) -> LogSegment:
     """Returns the segment to append to: the active one, or a new one if the log must roll.
 
-    A segment of placeholders rolls by the size of its real batches. It also rolls if its summary is
-    incomplete.
+    A segment of placeholders rolls by the size of the real batches, which are `extra_bytes` larger
+    than its file. It also rolls if its summary is incomplete, which means that the file is damaged.
     """
     active = state.segments.active
     summary = state.segments.diskless.get(active)
@@ -174,15 +182,16 @@ def _segment_for(
 def _change_kind(state: LogState, resources: LogResources, offset: int, now_ms: int) -> LogSegment:
     """Returns a segment for an append whose data batches are not of the active segment's kind.
 
-    A segment of placeholders is rolled. Any other segment is scanned, and becomes a segment of
-    placeholders if it has no inline records, because control batches fit either kind. Otherwise it
-    is rolled too.
+    A new segment, if one is needed, begins at `offset`.
     """
     segments = state.segments
     if segments.active in segments.diskless:
+        # Inline records follow placeholders.
         return roll_log(state, resources, offset)
+    # Placeholders are to be appended. The active segment can take them if it is empty or has only
+    # control batches, which fit either kind.
     summary = DisklessSegment.scan(segments.active, now_ms)
-    if not summary.is_complete:
+    if not summary.is_complete:  # The scan has met inline records.
         summary = DisklessSegment(roll_log(state, resources, offset), now_ms)
     segments.diskless[summary.segment] = summary
     return summary.segment
@@ -223,10 +232,12 @@ def _summarize(
 ) -> None:
     """Adds a written placeholder, or a marker if `coordinates` is None, to the segment's summary.
 
-    `batch` lacks the offsets, leader epoch and append time that a leader sets. A marker is
-    therefore read back from the file, and a placeholder gets them from `appended` and `plan`.
+    `batch` is the batch as it was received, without the offsets, leader epoch and append time that
+    a leader sets. For a placeholder, those come from `appended` and `plan`.
     """
     if coordinates is None:
+        # The summary keeps a marker's final bytes, so they are read back from the file. The marker
+        # begins at the end of what the summary covers so far.
         position = summary.logical_bytes - summary.extra_bytes
         written = summary.segment.log_file.read_now(position, appended.size_bytes)
         summary.add_marker(RecordBatch(written))

@@ -122,12 +122,11 @@ async def validate_client_batch_async(
     codec, size_bytes = attributes & CODEC_MASK, LOG_OVERHEAD_BYTES + length
     if codec == _ZSTD and not allow_zstd:
         raise UnsupportedCompressionError("zstd requires Produce version 7 or later")
+    # Crafted gzip or zstd input is slow to decompress, so less of it is allowed on the event loop.
     inline_bytes = _INLINE_ENTROPY_BYTES if codec in _ENTROPY_CODECS else INLINE.size_bytes
-    if (
-        count <= INLINE.records
-        and size_bytes <= inline_bytes
-        and _TARGET_CODECS.get(config.compression_type, codec) == codec
-    ):
+    fits_inline = count <= INLINE.records and size_bytes <= inline_bytes
+    keeps_codec = _TARGET_CODECS.get(config.compression_type, codec) == codec
+    if fits_inline and keeps_codec:
         try:
             return work.run_inline(INLINE, _validate_records, batch, config, now_ms)
         except LaneOverrunError:
@@ -156,6 +155,7 @@ def _only_batch(records: Buffer) -> RecordBatch:
         _, length, _, magic = header[:4]
         if magic == MAGIC and LOG_OVERHEAD_BYTES + length == len(records):
             return RecordBatch.with_header(records, header)
+    # The rest finds out what is wrong: an old message format, damage, or the number of batches.
     if len(records) >= BATCH_PREFIX.size:
         _, length, _, magic = BATCH_PREFIX.unpack_from(records)
         if length > 0 and 0 <= magic < MAGIC:
@@ -222,17 +222,19 @@ def _validate_records(
         _check_record_sizes(meter, data, count, config.max_decompressed_message_bytes)
     if attributes & TIMESTAMP_TYPE_MASK:
         raise InvalidTimestampError("a producer must not set the timestamp type to LogAppendTime")
-    # Records without a timestamp are exempt from the timestamp limits.
+    # Records without a timestamp are exempt from the timestamp limits, so the delta that yields the
+    # timestamp -1 is removed from the set.
     timestamp_deltas.discard(_NO_TIMESTAMP - base_ms)
     earliest_allowed_ms, latest_allowed_ms = allowed_timestamps(config, now_ms)
     newest_ms = base_ms + max(timestamp_deltas) if timestamp_deltas else _NO_TIMESTAMP
     is_in_time = not timestamp_deltas or (
         earliest_allowed_ms <= base_ms + min(timestamp_deltas) and newest_ms <= latest_allowed_ms
     )
-    if not is_in_time or (not all_have_keys and config.compact):
+    lacks_required_keys = not all_have_keys and config.compact
+    if not is_in_time or lacks_required_keys:
         allowed = range(earliest_allowed_ms, latest_allowed_ms + 1)
         raise _record_errors(meter, batch, data, allowed, keys_required=config.compact)
-    newest_ms = max(newest_ms, _NO_TIMESTAMP)
+    newest_ms = max(newest_ms, _NO_TIMESTAMP)  # As in Kafka, the max timestamp is at least -1.
     target_codec = _TARGET_CODECS.get(config.compression_type, sent_codec)
     if target_codec != sent_codec or not has_sequential_offsets:
         if not has_sequential_offsets:
@@ -270,6 +272,7 @@ def _decompressed(meter: LaneMeter, batch: RecordBatch) -> bytes:
         data = decompress_new_records(codec, batch.records_data, limit_bytes, meter)
     except CorruptRecordError as error:
         if isinstance(error, ExpansionError):
+            # The output exceeded the limit, so that much work has been done.
             meter.decompressed_bytes = limit_bytes
         # Damaged data and output beyond the lane's limit differ only in the text of the codec's
         # error. The batch is therefore rejected only once it has failed in the largest lane.
@@ -316,25 +319,25 @@ def _record_errors(
     """
     error_class: type[InvalidRecordError | InvalidTimestampError] = InvalidRecordError
     errors: list[tuple[int, str]] = []
-    for index, record in enumerate(meter.paced(decode_records(batch, lambda *_: data))):
+    # The lambda stands in for decompression, which has been done already.
+    records = decode_records(batch, lambda *_: data)
+    for index, record in enumerate(meter.paced(records)):
         if keys_required and record.key is None:
             errors.append((index, "a compacted topic requires a key in every record"))
         elif (timestamp := record.timestamp_ms) != _NO_TIMESTAMP and timestamp not in allowed:
             error_class = InvalidTimestampError
             side = "before" if timestamp < allowed.start else "after"
-            errors.append(
-                (
-                    index,
-                    (
-                        f"timestamp {timestamp} is outside [{allowed.start}, {allowed.stop - 1}]; "
-                        f"check the producer's clock or raise message.timestamp.{side}.max.ms"
-                    ),
-                )
+            message = (
+                f"timestamp {timestamp} is outside [{allowed.start}, {allowed.stop - 1}]; "
+                f"check the producer's clock or raise message.timestamp.{side}.max.ms"
             )
+            errors.append((index, message))
         if len(errors) == _MAX_RECORD_ERRORS:
             break
     if not errors:
+        # The caller found a bad timestamp that no decoded record shows.
         return InvalidTimestampError("a record's timestamp does not fit in 64 bits")
-    error = error_class(f"record {errors[0][0]}: {errors[0][1]}")
+    first_index, first_message = errors[0]
+    error = error_class(f"record {first_index}: {first_message}")
     error.record_errors = errors
     return error

@@ -22,12 +22,14 @@ async def flush_log(state: LogState, offset: int) -> None:
         segments = _unflushed(state, offset)
         if not segments:
             return
+        # Pinning keeps a file's descriptor open while the worker thread uses it.
         with ExitStack() as pins:
             descriptors = []
             for segment in segments:
                 segment.save_indexes()
                 descriptors.append(pins.enter_context(segment.log_file.pinned()))
             await on_disk(_fsync, state, segments, descriptors)
+        # `finished` lists the rolled segments that still need a flush.
         state.finished = [segment for segment in state.finished if segment not in segments]
         state.recovery_point = max(state.recovery_point, min(offset, state.log_end_offset))
 
@@ -36,6 +38,7 @@ def _unflushed(state: LogState, offset: int) -> list[LogSegment]:
     """Returns the segments to fsync so that all records below `offset` are durable.
 
     They include all of `state.finished`, the rolled segments whose last writes are not flushed yet.
+    As a side effect, deleted segments are removed from that list.
     """
     # Retention may have deleted some of the finished segments since they were rolled.
     finished = [

@@ -103,9 +103,14 @@ class LaneMeter(WorkMeter):
         self._headers = self._blocks = self._next_check = 0
 
     def add_headers(self, count: int, records: int = 1) -> None:
-        """Counts `count` headers for each of `records` records.
+        """Counts the headers of `records` records that have `count` headers each.
 
-        The limits are checked, and the GIL is released, only every few hundred headers.
+        For speed, it checks the limits and releases the GIL only every few hundred headers.
+
+        Raises:
+            InvalidRecordError: A record has too many headers.
+            RecordTooLargeError: The batch has too many headers for any lane.
+            LaneOverrunError: The batch has too many headers for this lane.
         """
         self._headers += count * records
         if self._headers > self._next_check:

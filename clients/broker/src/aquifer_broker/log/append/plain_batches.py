@@ -33,36 +33,40 @@ def plain_headers(
 ) -> list[BatchHeader]:
     """Returns the headers of `batches` up to the first batch that is not plain.
 
-    The list also ends where the batches together would cost more than the meter's lane allows for
-    one batch.
+    The `meter` has limits on bytes, records and headers, which bound the time on the event loop.
+    The list also ends where the batches together would exceed one of those limits.
     """
     headers: list[BatchHeader] = []
     if config.compression_type not in _UNCOMPRESSED:
         return headers
-    max_bytes, needs_keys = min(config.max_message_bytes, config.segment_bytes), config.compact
+    max_bytes = min(config.max_message_bytes, config.segment_bytes)
+    needs_keys = config.compact
     earliest_allowed_ms, latest_allowed_ms = allowed_timestamps(config, now_ms)
+    # A negative timestamp, such as -1 for none, needs the full validation.
     earliest_allowed_ms = max(earliest_allowed_ms, 0)
     bytes_left, records_left = meter.lane.size_bytes, meter.lane.records
     for data in batches:
-        if data is None or not BATCH_HEADER_BYTES <= (size_bytes := len(data)) <= max_bytes:
+        if data is None:
+            break
+        size_bytes = len(data)
+        if not BATCH_HEADER_BYTES <= size_bytes <= max_bytes:
             break
         header = BATCH_HEADER.unpack_from(data)
-        base_offset, length, _, magic, crc, attributes, last_offset_delta, base_ms, max_ms = header[
-            :9
-        ]
-        producer_id, epoch, sequence, count = header[9:]
+        base_offset, length, _, magic, crc, attributes, last_offset_delta = header[:7]
+        base_ms, max_ms, producer_id, epoch, sequence, count = header[7:]
         bytes_left, records_left = bytes_left - size_bytes, records_left - count
-        # Attributes of 0 mean uncompressed, outside a transaction, and with CreateTime.
-        if not (
-            base_offset == attributes == 0
+        if bytes_left < 0 or records_left < 0:
+            break
+        is_header_plain = (
+            base_offset == 0
+            and attributes == 0  # Uncompressed, outside a transaction, and with CreateTime.
             and magic == MAGIC
-            and LOG_OVERHEAD_BYTES + length == size_bytes
-            and 0 <= last_offset_delta == count - 1
+            and LOG_OVERHEAD_BYTES + length == size_bytes  # `data` is exactly one batch.
+            and count >= 1
+            and last_offset_delta == count - 1
             and (producer_id < 0 or (epoch >= 0 and sequence >= 0))
-            and bytes_left >= 0
-            and records_left >= 0
-            and crc32c(data[ATTRIBUTES_POSITION:]) == crc
-        ):
+        )
+        if not is_header_plain or crc32c(data[ATTRIBUTES_POSITION:]) != crc:
             break
         try:
             timestamp_deltas, is_keyed, is_sequential = scan_records(
@@ -70,12 +74,14 @@ def plain_headers(
             )
         except AquiferError, LaneOverrunError:
             break
-        if not (
-            is_sequential
+        are_records_plain = (
+            is_sequential  # The offset deltas count up from 0.
             and (is_keyed or not needs_keys)
             and earliest_allowed_ms <= base_ms + min(timestamp_deltas)
-            and base_ms + max(timestamp_deltas) == max_ms <= latest_allowed_ms
-        ):
+            and base_ms + max(timestamp_deltas) == max_ms  # The header's maximum is right.
+            and max_ms <= latest_allowed_ms
+        )
+        if not are_records_plain:
             break
         headers.append(header)
     return headers

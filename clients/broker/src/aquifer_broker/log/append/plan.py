@@ -66,9 +66,10 @@ def plan_leader_append(
             metadata={"given": str(leader_epoch), "current": str(latest.epoch)},
         )
     begins_epoch = latest is None or leader_epoch > latest.epoch
-    epochs = (
-        [LeaderEpochEntry(leader_epoch, next_offset)] if begins_epoch and leader_epoch >= 0 else []
-    )
+    epochs: list[LeaderEpochEntry] = []
+    if begins_epoch and leader_epoch >= 0:
+        epochs = [LeaderEpochEntry(leader_epoch, next_offset)]
+    # -1 keeps the producers' timestamps.
     append_time_ms = now_ms if timestamp_type is TimestampType.LOG_APPEND_TIME else -1
     pieces: list[Buffer] = []
     batches: list[AppendedBatch] = []
@@ -96,9 +97,11 @@ def plan_replica_append(
     batches: list[AppendedBatch] = []
     epochs: list[LeaderEpochEntry] = []
     latest = leader_epochs.latest
-    latest_epoch, max_timestamp_ms = -1 if latest is None else latest.epoch, -1
+    latest_epoch = -1 if latest is None else latest.epoch
+    max_timestamp_ms = -1
     for batch in analyzed.batches:
-        base_offset, last_offset, _, timestamp_ms = appended = AppendedBatch.of(batch)
+        appended = AppendedBatch.of(batch)
+        base_offset, last_offset, _, timestamp_ms = appended
         if base_offset < next_offset:
             raise OffsetsOutOfOrderError(
                 f"{batch!r} from the leader starts below the next offset {next_offset}"

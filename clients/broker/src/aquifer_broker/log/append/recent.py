@@ -24,18 +24,20 @@ class LastAppends:
     def read(self, offset: int, bound: int, max_bytes: int) -> bytes | None:
         """Returns the batches from `offset` up to the offset `bound`.
 
-        Returns None unless both offsets are boundaries of kept appends and the batches fit in
-        `max_bytes`.
+        Returns None unless an append in memory starts at `offset`, one ends at `bound`, and the
+        batches fit in `max_bytes`.
         """
         pieces: list[bytes] = []
         # Newest first: collecting begins at the append that ends at `bound`.
         for start, end, data in reversed(self.appends):
-            if end == bound or pieces:
-                pieces.append(data)
-                if (max_bytes := max_bytes - len(data)) < 0 or start < offset:
-                    break
-                if start == offset:
-                    return b"".join(reversed(pieces))
+            if not pieces and end != bound:
+                continue
+            pieces.append(data)
+            max_bytes -= len(data)
+            if max_bytes < 0 or start < offset:
+                break
+            if start == offset:
+                return b"".join(reversed(pieces))
         return None
 
 
@@ -58,8 +60,9 @@ class RecentAppends:
         copying it here. A log's kept appends must be consecutive, so they are cleared by an append
         that is large or does not continue them.
         """
-        appends = log.appends
-        if size_bytes > _MAX_APPEND_BYTES or (appends and appends[-1][1] != offsets.start):
+        appends = log.appends  # Each is (first offset, end offset, bytes).
+        leaves_gap = appends and appends[-1][1] != offsets.start
+        if size_bytes > _MAX_APPEND_BYTES or leaves_gap:
             appends.clear()
             return
         appends.append((offsets.start, offsets.stop, b"".join(pieces)))
@@ -68,6 +71,6 @@ class RecentAppends:
         while self._size_bytes > _MEMORY_BYTES:
             oldest_log, end_offset, counted_bytes = self._kept.popleft()
             self._size_bytes -= counted_bytes
-            # The log may have dropped this append already.
+            # Unless the log has dropped this append already, it is the first one in the log's list.
             if oldest_log.appends and oldest_log.appends[0][1] == end_offset:
                 oldest_log.appends.popleft()

@@ -57,6 +57,7 @@ class RequestWork:
 
         The first batch always passes, so retries make progress.
         """
+        # For speed, both limits are tested here. `check_limit` repeats a test and raises the error.
         if (
             self._decompressed_bytes > DECOMPRESSED_REQUEST.most
             or self._cpu_s * 1000 > VALIDATION_TIME.most
@@ -75,8 +76,9 @@ class RequestWork:
         A client may occupy or wait for only `threads_per_client` threads, so clients take turns.
         """
         loop = asyncio.get_running_loop()
-        share = asyncio.Semaphore(lane.threads_per_client)
-        async with _shares.setdefault((loop, lane, self._client), share):
+        # All requests of a client share one semaphore for a lane. The first request creates it.
+        new_semaphore = asyncio.Semaphore(lane.threads_per_client)
+        async with _shares.setdefault((loop, lane, self._client), new_semaphore):
             return await loop.run_in_executor(
                 lane.threads, self._charged, time.thread_time, lane, work, args
             )

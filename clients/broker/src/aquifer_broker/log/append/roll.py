@@ -28,7 +28,8 @@ def roll_log(state: LogState, resources: LogResources, base_offset: int) -> LogS
     base_offset = max(base_offset, state.log_end_offset)
     if active.base_offset == base_offset:
         return active
-    # `finished` lists the segments whose final index entries still need an fsync.
+    # `prepare_end` adds the segment's final index entries. `finished` lists the segments whose
+    # final index entries still need an fsync.
     if active.prepare_end() and active not in state.finished:
         state.finished.append(active)
     with needs_free_file(state.directory):

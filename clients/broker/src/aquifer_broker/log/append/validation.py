@@ -27,7 +27,10 @@ class AnalyzedRecords(NamedTuple):
 def analyze_records(
     records: Buffer | RecordBatch, origin: AppendOrigin, config: LogConfig, now_ms: int
 ) -> AnalyzedRecords:
-    """Validates an append. A client's records are checked one by one, others by checksum.
+    """Splits an append into batches, and validates them as strictly as its origin requires.
+
+    Each record of a client's batch is checked. A batch from a leader or from the broker itself is
+    checked only by its header and checksum.
 
     Args:
         records: Encoded batches, or a batch that `validate_client_batch` returned.

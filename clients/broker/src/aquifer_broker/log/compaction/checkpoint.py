@@ -31,6 +31,7 @@ class CleanerCheckpoint(NamedTuple):
         with the initial checkpoint.
         """
         try:
+            # The file has one entry, with the two fields of this class.
             [(_, fields)] = parse_checkpoint((directory / _NAME).read_bytes(), _NAME, 2)
             checkpoint = cls(*map(int, fields))
         except FileNotFoundError:

@@ -76,8 +76,13 @@ class LogCompactor:
         self._guard = guard
         self._lock = lock
         self._resources = resources
+        # Set once a round has met corruption, which stops all further rounds.
         self._corrupt = False
+        # The rest describes the current round. A truncation below `_round_end`, a move of the log
+        # out of `_directory`, or the cancellation of `_task` aborts the round.
+        # The lowest offset to which the log was truncated during the round.
         self._truncated_at = LONG_MAX
+        # The offset after the last segment of the round.
         self._round_end = 0
         self._directory = state.directory
         self._task: asyncio.Task[object] | None = None
@@ -114,6 +119,8 @@ class LogCompactor:
             logger.info("compaction_interrupted", partition=str(state.topic_id_partition))
             return False
         except (AquiferError, OSError) as error:
+            # If the round is aborted anyway, as by a truncation, the error may just be an effect of
+            # that, and is ignored.
             if self._round_may_continue():
                 self._corrupt = isinstance(error, CorruptRecordError | CorruptIndexError)
                 logger.error(
@@ -131,7 +138,7 @@ class LogCompactor:
     def _enabled(self) -> bool:
         """Whether the log may be compacted.
 
-        During a conversion the log must stay as it was when it was compared with remote storage.
+        A conversion compares the log with remote storage, and the log must not change afterwards.
         """
         config = self._state.config
         return (
@@ -159,6 +166,8 @@ class LogCompactor:
     def _is_overdue(self, segment: LogSegment, now_ms: int) -> bool:
         """Whether a segment has waited for compaction for longer than `max.compaction.lag.ms`."""
         lag_ms = self._state.config.max_compaction_lag_ms
+        # A lag that reaches back before 1970, as the default does, means no limit. An empty segment
+        # has no first batch.
         if lag_ms >= now_ms or (first := next_batch(segment.log_file, 0)) is None:
             return False
         return (
@@ -169,9 +178,11 @@ class LogCompactor:
     async def _due_segments(self) -> list[LogSegment]:
         """Returns the segments to compact, from the log's first one on, or none if no round is due.
 
+        It first rolls the active segment if that has exceeded `max.compaction.lag.ms`, and flushes
+        the rolled segments.
+
         A round is due if the dirty share reaches `min.cleanable.dirty.ratio`, if the first dirty
-        segment is overdue, or if a tombstone has expired. An overdue active segment is rolled
-        first.
+        segment has exceeded `max.compaction.lag.ms`, or if a tombstone has expired.
         """
         state, now_ms = self._state, expiry_time_ms(self._resources().clock)
         with self._guard:
@@ -183,6 +194,8 @@ class LogCompactor:
             cleanable_end = min(state.last_stable_offset, state.checkpointed_recovery_point)
         min_lag_ms = state.config.min_compaction_lag_ms
         segments, dirty = [], []
+        # Collect rolled segments up to the first one that is not cleanable yet, or that is dirty
+        # and younger than `min.compaction.lag.ms`.
         for segment in list(state.segments)[:-1]:
             if state.end_of(segment) > cleanable_end:
                 break
@@ -196,7 +209,8 @@ class LogCompactor:
             or any(self._is_overdue(segment, now_ms) for segment in dirty[:1])
             or state.cleaned.next_horizon_ms <= now_ms
         )
-        # After a restart the high watermark can be below the checkpoint for a while.
+        # After a restart the high watermark, and so `cleanable_end`, can be below the checkpoint
+        # for a while. No round runs until it has passed the checkpoint again.
         return segments if is_due and cleanable_end >= state.cleaned.first_dirty_offset else []
 
     async def _run(self, segments: Sequence[LogSegment], settings: CleanerSettings) -> None:
@@ -213,8 +227,9 @@ class LogCompactor:
         self._round_end = state.end_of(segments[-1])
         high_watermark, stable_offset = state.high_watermark, state.last_stable_offset
         if high_watermark > self._round_end:
-            # The round may drop the last batch that it covers. If a power failure then lost the
-            # batches after that one, no consumer or follower could reach the log end.
+            # The round may drop its own last batch, because later batches exist. Those must be
+            # durable first. If a power failure lost them, the log would end in offsets without a
+            # batch, and no consumer or follower could reach the log end.
             with self._guard:
                 await flush_log(state, high_watermark)
         clock = self._resources().clock
@@ -230,9 +245,12 @@ class LogCompactor:
                 for producer in state.producers.summaries()
             },
             now_ms=now_ms,
-            # A new delete horizon is a timestamp, so it counts from the later of two differing clocks.
+            # `now_ms`, the time for expiry, can trail the wall clock. Adding the difference makes a
+            # new tombstone's retention count from the later of the two.
             delete_retention_ms=state.config.delete_retention_ms + max(0, clock.now_ms() - now_ms),
         )
+
+        # Step 1: learn the latest offset of each key in the dirty segments.
         dirty = [segment for segment in segments if state.end_of(segment) > first_dirty_offset]
         await on_disk(
             batch_filter.index,
@@ -240,14 +258,19 @@ class LogCompactor:
             first_dirty_offset,
             settings.dedupe_buffer_size,
         )
-        # The filter keeps the log's last committed record even if it is an expired tombstone.
-        # That record may lie after the round's segments, or in a clean segment.
+
+        # Step 2: find the log's last committed record, which the filter keeps even if it is an
+        # expired tombstone. It may lie after the round's segments, or in one of the clean segments,
+        # which come before the dirty ones.
         if stable_offset > self._round_end:
             later_segments = [
                 segment for segment in state.segments if segment.base_offset >= self._round_end
             ]
             await on_disk(self._note_next_records, later_segments, stable_offset, batch_filter)
         await on_disk(self._note_last_records, segments[: len(segments) - len(dirty)], batch_filter)
+
+        # Step 3: rewrite the segments below the filter's `end_offset`, up to which the keys are
+        # indexed, and swap the results in.
         removed_bytes = 0
         # Oldest first, so that a value is gone before its tombstone, and data before its marker.
         for group in self._groups(
@@ -256,6 +279,7 @@ class LogCompactor:
             staged = await on_disk(self._rewrite, group, batch_filter)
             async with self._lock:
                 self._check_round()
+                # Retention may have deleted a segment of the group during the rewrite.
                 if any(state.segments.get(segment.base_offset) is not segment for segment in group):
                     raise _RoundAbortedError
                 if staged is not None:
@@ -263,6 +287,8 @@ class LogCompactor:
                         await on_disk(state.note_compacted)
                         await swap_segments(state, self._resources(), group, staged)
                     removed_bytes += _size(group) - staged.size_bytes
+
+        # Step 4: save the checkpoint.
         async with self._lock:
             self._check_round()
             state.cleaned = CleanerCheckpoint(batch_filter.end_offset, batch_filter.next_horizon_ms)
@@ -277,12 +303,13 @@ class LogCompactor:
         )
 
     def _note_next_records(
-        self, later: Sequence[LogSegment], stable_offset: int, batches: BatchFilter
+        self, later: Sequence[LogSegment], stable_offset: int, batch_filter: BatchFilter
     ) -> None:
-        """Passes the filter `batches` the batches of the `later` segments, until one has committed records.
+        """Tells the filter whether the `later` segments, after the round, have committed records.
 
-        The filter keeps the log's last committed record, so it must know if that lies beyond the
-        round. Runs in the worker thread.
+        The filter keeps the log's last committed record, so it must know if that record lies beyond
+        the round. The scan ends at `stable_offset`, or when `note_records` returns True for a batch
+        with committed records. Runs in the worker thread.
         """
         # These segments can be truncated meanwhile. Real damage is reported by the round that covers it.
         with (
@@ -292,26 +319,30 @@ class LogCompactor:
             for batch in following:
                 if (
                     batch.base_offset >= stable_offset
-                    or batches.note_records(batch)
+                    or batch_filter.note_records(batch)
                     # The next batch may be half written.
                     or batch.next_offset >= stable_offset
                 ):
                     return
 
-    def _note_last_records(self, clean: Sequence[LogSegment], batches: BatchFilter) -> None:
-        """Passes the filter `batches` the `clean` segments, newest first, until it has seen committed records.
+    def _note_last_records(self, clean: Sequence[LogSegment], batch_filter: BatchFilter) -> None:
+        """Searches the `clean` segments, newest first, for the log's last committed record.
 
-        The filter keeps the log's last committed record, so it must know where that is. Runs in the
-        worker thread.
+        The filter keeps that record, so it must know where the record is. Nothing is read if the
+        filter has seen committed records already. Runs in the worker thread.
         """
         for segment in reversed(clean):
-            if batches.last_batch_offset >= 0:
+            if batch_filter.last_batch_offset >= 0:  # It has seen a batch with committed records.
                 return
             for batch in self._read([segment], self._round_end):
-                batches.note_records(batch)
+                batch_filter.note_records(batch)
 
     def _groups(self, segments: Sequence[LogSegment]) -> list[list[LogSegment]]:
-        """Splits the segments into consecutive groups that each fit in one segment."""
+        """Splits the segments into consecutive groups that each fit in one segment.
+
+        A group has at most `_MAX_GROUP_SEGMENTS` segments and `segment.bytes` bytes. Its offsets
+        must also fit in an index, which stores them in 32 bits, relative to the base offset.
+        """
         groups: list[list[LogSegment]] = []
         for segment in segments:
             group = groups[-1] if groups else []
@@ -338,7 +369,7 @@ class LogCompactor:
                         time.sleep(min(delay_s, _THROTTLE_STEP_S))
                     self._check_round()
                     location = next_batch(file, position)
-                    # The checksum does not cover the base offset.
+                    # The checksum does not cover the base offset, so its range is checked here.
                     if location is None or not next_offset <= location.base_offset < end_offset:
                         raise CorruptRecordError(f"{file.path}: no valid batch at {position}")
                     batch = read_batch(file, location)
@@ -347,11 +378,11 @@ class LogCompactor:
                     position, next_offset = location.end_position, batch.next_offset
                     yield batch
 
-    def _rewrite(self, group: Sequence[LogSegment], batches: BatchFilter) -> LogSegment | None:
+    def _rewrite(self, group: Sequence[LogSegment], batch_filter: BatchFilter) -> LogSegment | None:
         """Compacts a group of segments into one durable segment in the staging directory.
 
-        `batches` is the filter that decides what stays of each batch. Returns the new segment, or
-        None if the group is one segment that the filter left unchanged. Runs in the worker thread.
+        Returns the new segment, or None if the group is one segment that the filter left unchanged.
+        Runs in the worker thread.
         """
         discard_staging(self._directory)
         staging = self._directory / STAGING_NAME
@@ -371,9 +402,11 @@ class LogCompactor:
         changed = len(group) > 1
         with closing(staged.log_file):
             for batch in self._read(group, self._round_end):
-                kept = batches.filter(batch)
+                # The filter returns the batch itself, a copy with fewer records, or None.
+                kept = batch_filter.filter(batch)
                 changed = changed or kept is not batch
                 if kept is None:
+                    # If this was an abort marker, its entry in the transaction index goes with it.
                     aborts_by_marker_offset.pop(batch.base_offset, None)
                 else:
                     staged.append([kept.data], [AppendedBatch.of(kept)], kept.size_bytes)

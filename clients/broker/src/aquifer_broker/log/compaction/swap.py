@@ -58,6 +58,7 @@ async def swap_segments(
         OSError: The disk failed; the log must be loaded again.
     """
     swap = state.directory / f"swap-{staged.base_offset}-{state.end_of(old[-1])}"
+    # The directory is opened for its flushes first, so that a lack of descriptors changes nothing.
     with needs_free_file(state.directory):
         descriptor = os.open(state.directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
@@ -68,10 +69,12 @@ async def swap_segments(
             # The rename has committed the swap. It is completed even if the task is cancelled,
             # because the log must not change while a committed swap is pending.
             delete_segments(state, resources, old[1:], "compaction")
-            # `staged` has the first segment's base offset, so that producer snapshot stays.
+            # `delete_segments` would also delete the first segment's producer snapshot. That
+            # snapshot must stay, because `staged` has the same base offset.
             resources.cleaner.schedule(
                 old[0].mark_deleted(), state.config.file_delete_delay_ms, old[0].release
             )
+            # Move the new segment's files from the swap directory into the log's directory.
             for file in staged.parts():
                 file.path = state.directory / file.path.name
                 if exists(swap / file.path.name):
@@ -91,7 +94,8 @@ def recover_swaps(directory: Path) -> None:
             continue
         base, end = map(int, match.groups())
         log_file = swap / segment_file_name(base, LOG_SUFFIX)
-        # Once the `.log` file has left the swap directory, the old segments are gone.
+        # The `.log` file is moved only after the old segments are removed. If it has left the swap
+        # directory, removing the segments again would delete the new segment.
         if exists(log_file):
             _remove_segments(directory, base, end)
             log_file.rename(directory / log_file.name)
@@ -110,6 +114,8 @@ def recover_kafka_swaps(directory: Path) -> None:
     swaps = _files_by_offset(directory, _KAFKA_SWAP_SUFFIX)
     if not swaps:
         return
+    # A `.cleaned` file shows that the renaming did not finish. The `.swap` files at or above its
+    # offset are then discarded, and the old segments stay.
     uncommitted_from = min(_files_by_offset(directory, ".cleaned"), default=max(swaps) + 1)
     for base, files in sorted(swaps.items()):
         log_file = directory / (segment_file_name(base, LOG_SUFFIX) + _KAFKA_SWAP_SUFFIX)
@@ -123,7 +129,7 @@ def recover_kafka_swaps(directory: Path) -> None:
             except CorruptRecordError as error:
                 logger.error("corrupt_swap_file_ignored", path=str(log_file), error=str(error))
                 continue
-        # The `.log` file is renamed first.
+        # Remove the `.swap` suffix. The `.log` file goes first, because False sorts before True.
         for path in sorted(files, key=lambda file: LOG_SUFFIX not in file.suffixes):
             path.rename(path.with_suffix(""))
     fsync_directory(directory)

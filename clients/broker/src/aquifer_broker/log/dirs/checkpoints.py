@@ -68,10 +68,12 @@ class DirCheckpoints:
     def __init__(self, path: Path) -> None:
         """Starts empty, without I/O. `read` loads the files."""
         self._path = path
+        # File name -> topic and partition -> offset.
         self._offsets: dict[str, dict[_Key, int]] = {name: {} for name in _OFFSETS}
-        # Partitions that the files may still list.
+        # Partitions that were dropped from `_offsets`, but that the files may still list.
         self._forgotten: set[_Key] = set()
-        # Two writers would share a temporary file, and the older content could come last.
+        # Only one thread may save at a time. Two would share a temporary file, and the older
+        # content could be written last.
         self._saving = threading.Lock()
 
     def read(self) -> bool:

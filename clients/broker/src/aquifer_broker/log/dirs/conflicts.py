@@ -57,7 +57,7 @@ class ConflictingLogs:
             _put_aside(key, other)
             remaining.remove(other)
         if len(remaining) == 1 and not self._may_be_behind(remaining[0]):
-            _end_move(remaining[0])
+            _end_move(remaining[0])  # Removes the marker of an unfinished move.
             return remaining[0]
         self._found[key] = remaining
         return None
@@ -67,15 +67,17 @@ class ConflictingLogs:
     ) -> FoundLog | None:
         """Ends a conflict once the partition's topic id is known, and returns its log, if any.
 
-        Directories of other topic ids are set aside, as are all outside `chosen`. Idempotent.
-        Blocks.
+        A candidate directory matches if it has this topic id or an unreadable one, and is in the
+        log dir `chosen`, if that is given. The one match is kept, and all other candidates are set
+        aside. Idempotent. Blocks.
 
         Args:
             chosen: The log dir that has the current log, if that is known.
             is_all_read: Whether every entry of `log.dirs` could be read.
 
         Raises:
-            LogStorageError: An operator must choose between the directories.
+            LogStorageError: Several directories match, so an operator must choose. Or the one match
+                was being moved to a log dir that is unavailable, which may have newer records.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         rivals = self._found.get(key, [])

@@ -61,13 +61,16 @@ class FoundLog:
 def copies_of_one_move(logs: Iterable[FoundLog]) -> tuple[FoundLog, FoundLog] | None:
     """Finds the two copies of a log that a crash during a move has left, if there are any.
 
-    Returns the copy to keep and the copy to set aside, or None. The log continues in the new
-    directory only after a complete copy, and in the old one only after a failed move, so the longer
-    copy is authoritative.
+    Returns the copy to keep and the copy to set aside, or None.
+
+    Both copies were equal when the move was to complete. Afterwards only one of them got appends:
+    the new copy if the move succeeded, and the old one if it failed. So the copy with the greater
+    `reach` (its last segment and that segment's size) is kept, and the new copy wins a tie.
     """
     candidates = list(logs)
     for new in candidates:
         for old in candidates:
-            if old is not new and old.log_dir.id == new.moved_from and old.topic_id == new.topic_id:
+            is_copy_of_old = new.moved_from == old.log_dir.id and new.topic_id == old.topic_id
+            if old is not new and is_copy_of_old:
                 return (old, new) if old.reach > new.reach else (new, old)
     return None

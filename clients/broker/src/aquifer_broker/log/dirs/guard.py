@@ -54,12 +54,14 @@ class StorageGuard:
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         """Takes the dir offline after a disk error, and raises `LogStorageError` in its place.
 
-        A cancellation that carries a disk error also takes the dir offline, but is not replaced.
+        A cancellation whose cause is a disk error also takes the dir offline, but propagates as it
+        is.
         """
         failure = _disk_failure(error)
-        if failure is not None:
-            self.fail(failure)
-        if failure is not None and failure is error:
+        if failure is None:
+            return
+        self.fail(failure)
+        if failure is error:  # Otherwise `error` is a cancellation.
             raise self._refusal() from error
 
     def _refusal(self) -> LogStorageError:
@@ -71,15 +73,18 @@ class StorageGuard:
 def _disk_failure(error: BaseException | None) -> OSError | None:
     """Returns the disk error that an exception stands for, or None.
 
-    That is the exception itself if it is an `OSError` other than a timeout. For a cancellation it
-    is the cause, because `on_disk` attaches a failure that came after its caller was cancelled. A
-    lack of file descriptors does not count in that case.
+    A disk error is any `OSError` other than a timeout.
     """
-    cancelled = isinstance(error, asyncio.CancelledError)
-    failure = error.__cause__ if error is not None and cancelled else error
+    failure = error
+    if isinstance(error, asyncio.CancelledError):
+        # If disk work fails after its caller was cancelled, `on_disk` attaches the failure as the
+        # cancellation's cause. A lack of file descriptors is no fault of the disk.
+        failure = error.__cause__
+        if isinstance(failure, OSError) and failure.errno in NO_FREE_FILE:
+            return None
     if not isinstance(failure, OSError) or isinstance(failure, TimeoutError):
         return None
-    return None if cancelled and failure.errno in NO_FREE_FILE else failure
+    return failure
 
 
 class LogGuard:
@@ -119,10 +124,10 @@ class LogGuard:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        """Passes a disk error on to the log dir's guard, unless the log is retired.
+        """Ends one use of the log's files, and passes a disk error on to the log dir's guard.
 
-        The files of a retired log may be gone, so its errors become `NotLeaderError` and leave the
-        dir online. A cancellation is never replaced.
+        The files of a retired log may be gone although the disk is fine. A disk error of such a log
+        therefore becomes `NotLeaderError`, and leaves the dir online.
         """
         self._users -= 1
         if self.on_idle is not None and not self._users:
@@ -130,7 +135,7 @@ class LogGuard:
         if error is None:
             return
         if self.retired and (failure := _disk_failure(error)) is not None:
-            if failure is error:
+            if failure is error:  # Otherwise `error` is a cancellation, which must propagate.
                 raise self._gone() from error
             return
         self._dir_guard.__exit__(kind, error, traceback)

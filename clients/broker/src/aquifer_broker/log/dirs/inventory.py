@@ -52,9 +52,16 @@ def take_inventory(log_dirs: Sequence[Path]) -> Inventory:
                     inventory.logs[path] = log
             elif (key := _stray_partition(path.name)) and (log := _describe(path, key, 0)):
                 strays[path] = log
-    # Of several strays of one partition, the dict below keeps the last in this order. It prefers
-    # a stray with records, then the highest leader epoch, then the latest change.
-    strays_best_last = sorted(
+    inventory.strays = _best_strays(strays)
+    return inventory
+
+
+def _best_strays(strays: dict[Path, LocalLog]) -> dict[Path, LocalLog]:
+    """Returns the best stray of each topic id and partition. Strays without a topic id are dropped.
+
+    A stray with records is preferred, then the highest leader epoch, then the latest change.
+    """
+    best_last = sorted(
         strays,
         key=lambda path: (
             not strays[path].empty,
@@ -62,18 +69,19 @@ def take_inventory(log_dirs: Sequence[Path]) -> Inventory:
             strays[path].modified_ms,
         ),
     )
-    newest = {(strays[path].topic_id, strays[path].partition): path for path in strays_best_last}
-    inventory.strays = {path: strays[path] for path in newest.values() if strays[path].topic_id}
-    return inventory
+    # A later path overwrites an earlier one of the same partition.
+    best = {(strays[path].topic_id, strays[path].partition): path for path in best_last}
+    return {path: strays[path] for path in best.values() if strays[path].topic_id}
 
 
 def _stray_partition(name: str) -> tuple[str, int] | None:
     """Returns the topic and partition in the name of a `*-stray` directory, or None."""
     match = _STRAY_NAME.fullmatch(name)
-    # A name of the maximum length may have lost digits of its partition number.
-    return (
-        files.parse_partition_directory(match[1]) if match and len(name) < MAX_NAME_BYTES else None
-    )
+    # A name of the maximum length was perhaps truncated, and may lack digits of its partition
+    # number.
+    if match is None or len(name) >= MAX_NAME_BYTES:
+        return None
+    return files.parse_partition_directory(match[1])
 
 
 def _describe(path: Path, key: tuple[str, int], log_start_offset: int) -> LocalLog | None:
@@ -91,7 +99,8 @@ def _describe(path: Path, key: tuple[str, int], log_start_offset: int) -> LocalL
     with suppress(OSError):
         last = segments[-1].stat()
         modified_ms = last.st_mtime_ns // 1_000_000
-        empty = len(segments) == 1 and not (start_offset or last.st_size)
+        # A log counts as empty only if it has never had a record.
+        empty = len(segments) == 1 and start_offset == 0 and last.st_size == 0
     return LocalLog(
         topic=key[0],
         topic_id="" if topic_id is None else str(topic_id),
@@ -112,6 +121,8 @@ def _has_placeholders(segment: Path) -> bool:
     """
     with suppress(OSError, CorruptRecordError), segment.open("rb", buffering=0) as file:
         position = 0
+        # Placeholders and control batches are small. A window without a whole batch therefore means
+        # the end of the file, or a large batch of inline records.
         while batches := list(iter_batches(os.pread(file.fileno(), _WINDOW_BYTES, position))):
             for batch in batches:
                 if not batch.is_control:

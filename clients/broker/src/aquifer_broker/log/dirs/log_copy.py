@@ -69,8 +69,8 @@ class LogCopy:
                 try:
                     total += await self._copy_segment(segment, descriptor, end, throttle)
                 except LogStorageError:
-                    # A truncation meanwhile explains a short read. The next call copies the
-                    # segment again.
+                    # If the segment was truncated during the copy, the source only ended early, and
+                    # the next call copies the segment again. Otherwise the source disk has failed.
                     if segment.log_file.truncations == truncations:
                         raise
         return total
@@ -83,17 +83,18 @@ class LogCopy:
         At least one step runs even if nothing remains, which creates the file of an empty segment.
         """
         truncations = segment.log_file.truncations
-        first = position = self._copied_bytes(segment)
+        first_position = position = self._copied_bytes(segment)
         while True:
             while position < end and (delay_s := throttle.delay_s()):  # noqa: ASYNC110 (the rate may change)
                 await asyncio.sleep(min(delay_s, _THROTTLE_CHECK_S))
+            # A step copies at most one second's worth of the throttle's rate.
             size = min(end - position, _PIECE_BYTES, int(throttle.rate or _PIECE_BYTES))
             throttle.take(size)
             await on_disk(_copy_range, descriptor, self._path(segment), position, position + size)
             position += size
             self._copied[segment.base_offset] = (segment, truncations, position)
             if position == end:
-                return end - first
+                return end - first_position
 
     def _copied_bytes(self, segment: LogSegment) -> int:
         """The bytes of a segment that are copied.
@@ -110,9 +111,11 @@ class LogCopy:
         epochs = format_leader_epochs(self._state.leader_epochs.entries)
         with ExitStack() as pins:
             with self._guard:
-                # As on a clean shutdown, record the largest timestamp in the time index.
-                if segments[-1].prepare_end() and segments[-1] not in self._state.finished:
-                    self._state.finished.append(segments[-1])
+                # As on a clean shutdown, `prepare_end` records the largest timestamp in the time
+                # index. If that changes the source's index, `finished` queues it for a flush.
+                active = segments[-1]
+                if active.prepare_end() and active not in self._state.finished:
+                    self._state.finished.append(active)
                 for segment in segments:
                     segment.save_indexes()
                     pins.enter_context(segment.log_file.pinned())
@@ -143,8 +146,10 @@ class LogCopy:
         if exists(path := self._state.directory / SYNCED_EPOCH_NAME):
             write_atomically(self.target / path.name, _read(path))
         if self._state.was_compacted:
+            # The existence of this file tells that the log was compacted.
             CleanerCheckpoint().save(self.target)
         if is_check_due(self._state.directory):
+            # The log has yet to be compared with remote storage, and so has its copy.
             require_check(self.target)
         write_marker(self.target, MOVED_FROM_NAME, self._source_id)
         write_atomically(self.target / PARTITION_METADATA_NAME, format_partition_metadata(topic_id))

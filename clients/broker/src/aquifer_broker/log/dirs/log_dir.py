@@ -79,7 +79,7 @@ class LogDir:
         self.was_clean = False
         self.previous_broker_epoch = -1
         self._owner = MetaProperties(cluster_id=cluster_id, node_id=broker_id)
-        self._lock = -1
+        self._lock = -1  # The descriptor of the lock file, while it is open.
         self.checkpoints = DirCheckpoints(path)
         try:
             with self.guard:
@@ -92,6 +92,7 @@ class LogDir:
                 # The marker is written again only if this process shuts down cleanly.
                 marker.unlink(missing_ok=True)
                 if not self.checkpoints.read():
+                    # With a corrupt checkpoint, the logs must be recovered as after a crash.
                     self.was_clean = False
         except BaseException:
             self.close()
@@ -128,6 +129,7 @@ class LogDir:
 
     def create_partition(self, topic: str, partition: int, topic_id: KafkaUuid) -> Path:
         """Creates the directory of a new partition. Blocks."""
+        # After a crash, the new log must not get the checkpoints of a deleted log of the same name.
         self.checkpoints.save_forgotten((topic, partition))
         path = self.path / partition_directory(topic, partition)
         path.mkdir(exist_ok=True)
@@ -176,8 +178,9 @@ class LogDir:
     def withdraw(self, future: Path, final: Path) -> None:
         """Renames a moved log from `final` back to `future`, undoing `install_future`. Idempotent.
 
-        The directory is renamed before it is deleted, so that a crash cannot leave a partial log
-        under the final name. A failure is logged, and leaves the whole log there. Blocks.
+        The caller deletes `future` afterwards. Deleting `final` directly could leave a partial log
+        under that name after a crash. A failure is logged, and leaves the whole log at `final`.
+        Blocks.
         """
         if exists(future):
             # There is no rename to undo, so a directory at `final` does not belong to this move.
@@ -270,7 +273,7 @@ def is_emptied(directory: Path) -> bool:
                 LOG_SUFFIX in entry.name or entry.name == REMOTE_CHECK_NAME for entry in entries
             )
     except OSError as error:
-        # Opening the log deals with any other failure.
+        # Only a missing directory counts. Any other failure is handled when the log is opened.
         return isinstance(error, FileNotFoundError)
 
 

@@ -47,20 +47,23 @@ class LogDirSet:
         cluster_id: str,
         on_offline: Callable[[Path], None],
     ) -> None:
-        """`paths` is `log.dirs`."""
+        """Creates the set for `paths`, the entries of `log.dirs`. Nothing is read before `open`."""
         self._paths = list(dict.fromkeys(path.absolute() for path in paths))
         self._broker_id = broker_id
         self._cluster_id = cluster_id
         self._on_offline = on_offline
         self._dirs: list[LogDir] = []
-        # Any log may be in a dir that was unreadable at the start.
+        # The log dirs that were unreadable at the start. Any log may be in one of them.
         self._unreadable_paths: Sequence[str] = ()
         self._dir_by_partition: dict[_Key, LogDir] = {}
-        # Includes new logs that `prepare` has not finished.
+        # The partitions of each log dir, including new ones whose directory is not created yet.
         self._partitions_in: defaultdict[LogDir, set[_Key]] = defaultdict(set)
+        # The topic id in each partition's directory; None if it cannot be read.
         self._topic_ids: dict[_Key, KafkaUuid | None] = {}
         self._conflicts = ConflictingLogs(self._may_be_behind)
+        # The error message of each partition that could not be given a directory.
         self._refusal_reasons: dict[_Key, str] = {}
+        # The partitions that were found with an unfinished move at the start.
         self._moving: set[_Key] = set()
         self.broker_epoch = -1
         self.leftovers: list[Path] = []
@@ -95,7 +98,10 @@ class LogDirSet:
         return [log_dir for log_dir in self._dirs if log_dir.guard.online]
 
     def states(self) -> list[tuple[Path, KafkaUuid, bool]]:
-        """(path, directory id, online) in the order configured."""
+        """Returns (path, directory id, is online) for each log dir, in the order configured.
+
+        A log dir that could not be opened has the zero id.
+        """
         known = {log_dir.path: log_dir for log_dir in self._dirs}
         return [
             (path, known[path].id, known[path].guard.online)
@@ -134,14 +140,17 @@ class LogDirSet:
     def copies(self, partition: TopicIdPartition) -> list[tuple[LogDir, Path]]:
         """Returns each directory with the partition's name that may hold its log, with its log dir.
 
-        A directory of another topic id is left out. So is one from which the log was being moved to
-        a log dir that is now offline or absent.
+        A directory of another topic id is left out. A directory is also left out if its log was
+        being moved to a log dir that is offline or absent, because the log may have continued
+        there.
         """
+        key = (partition.topic, partition.partition)
         # A topic id of None could not be read, so it may be this partition's.
-        key, matching_ids = (partition.topic, partition.partition), (None, partition.topic_id)
+        matching_ids = (None, partition.topic_id)
         if (log_dir := self._dir_by_partition.get(key)) is not None:
             id_matches = self._topic_ids.get(key) in matching_ids
             return [(log_dir, log_dir.path / partition_directory(*key))] if id_matches else []
+        # The partition is unsettled, or has no directory at all.
         candidates = (found for found in self._conflicts.of(key) if found.topic_id in matching_ids)
         return [
             (found.log_dir, found.path) for found in candidates if not self._may_be_behind(found)
@@ -169,7 +178,7 @@ class LogDirSet:
                 topic_id_partition, chosen, is_all_read=not self._unreadable_paths
             )
         except LogStorageError as error:
-            self._refuse(key, error.message)
+            self._refuse(key, error.message)  # Remembers the reason, and raises.
         if kept is not None:
             self._set_dir(key, kept.log_dir)
             self._topic_ids[key] = kept.topic_id
@@ -212,6 +221,7 @@ class LogDirSet:
             raise LogStorageError("every log dir is offline")
         log_dir = min(self.online, key=lambda online: len(self._partitions_in[online]))
         self._check_name_is_free(log_dir, key)
+        # The partition is counted at once, so that concurrent creations spread over the log dirs.
         self._count_in(log_dir, key)
         return log_dir
 
@@ -374,11 +384,14 @@ class LogDirSet:
     def _adopt(self, key: _Key, places: Sequence[tuple[LogDir, Path]]) -> None:
         """Records the log dir of a partition that was found in `places` at the start.
 
-        With several places or an unfinished move, the partition may remain unsettled.
+        Each place is a log dir and the partition's directory in it. With several places or an
+        unfinished move, the partition may remain unsettled.
         """
         if len(places) == 1 and key not in self._moving:
-            self._set_dir(key, places[0][0])
+            only_log_dir, _ = places[0]
+            self._set_dir(key, only_log_dir)
             return
+        # The scan has recorded the topic id of the last place, which may not be the one to keep.
         del self._topic_ids[key]
         kept = self._conflicts.sort_out(
             key, [FoundLog.read(log_dir, path) for log_dir, path in places]

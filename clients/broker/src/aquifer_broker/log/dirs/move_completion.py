@@ -23,8 +23,9 @@ async def install_copy(
 ) -> LogState:
     """Renames a finished copy to `final`, and returns the state that is loaded from it.
 
-    The source first gets a marker, which says that the log may continue in the target log dir. A
-    failure undoes the rename and removes the marker.
+    The source directory first gets a marker file, which says that the log may continue in the
+    target log dir. If the target is offline after a restart, the marker keeps the stale source from
+    being used. A failure undoes the rename and removes the marker.
 
     Args:
         log: The source log, which must not change during the call.
@@ -46,7 +47,7 @@ async def install_copy(
     with guard:
         await on_disk(write_marker, log.directory, MOVING_TO_NAME, log_dir.id)
     try:
-        log_dir.checkpoints.take([log])
+        log_dir.checkpoints.take([log])  # Records the log's offsets; `install_future` saves them.
         await on_disk(log_dir.install_future, copy.target, final)
         return await on_disk(load_log, final, partition, log.config, checkpoints, now_ms)
     except BaseException:

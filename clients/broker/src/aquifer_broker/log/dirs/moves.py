@@ -51,9 +51,11 @@ class LogMoves:
         resources_of: Callable[[LogDir], LogResources],
         moved: Callable[[PartitionLog, LogDir, Path], Awaitable[None]],
     ) -> None:
-        """`resources_of` returns the shared resources of a log dir.
+        """Starts without moves and without a limit on the rate of copying.
 
-        `moved` is called after a move, with the old directory.
+        Args:
+            resources_of: Returns the resources that the logs of a log dir share.
+            moved: Is called after a move, with the log, its new log dir and its old directory.
         """
         self._resources_of = resources_of
         self._moved = moved
@@ -78,7 +80,7 @@ class LogMoves:
             return
         await self.cancel(key)
         if log.directory.parent == target.path:
-            return
+            return  # The log is in the target dir already.
         with target.guard, needs_free_file(target.path):
             future_directory = await on_disk(target.make_future, partition_directory(*key))
         copy = log.start_copy(future_directory)
@@ -101,6 +103,9 @@ class LogMoves:
     async def _run(self, log: PartitionLog, target: LogDir, copy: LogCopy, future: Path) -> None:
         """Copies a log into the directory `future` in rounds, and then switches the log to the copy.
 
+        Each round copies what was appended during the previous round. Once a round is small, or
+        after `_ROUNDS` rounds, `switch_to` copies the rest while appends wait.
+
         A failure is logged. Whatever remains of `future` is removed at the end.
         """
         key = _key(log)
@@ -119,6 +124,7 @@ class LogMoves:
         except AquiferError as error:
             logger.error("log_move_failed", partition=str(log.topic_id_partition), error=str(error))
         finally:
+            # After a cancellation, the entry is gone or belongs to a newer move.
             if self._moves.get(key) is not None and self._moves[key].copy is copy:
                 del self._moves[key]
             await on_disk(target.drop_future, future)

@@ -32,12 +32,11 @@ def scratch_dirs(parents: Sequence[Path]) -> Iterator[tuple[Path, ...]]:
         InvalidConfigurationError: A parent is another broker's, or is not writable.
     """
     with ExitStack() as held:
-        unique = dict.fromkeys(parent.resolve() for parent in parents)
+        unique_parents = list(dict.fromkeys(parent.resolve() for parent in parents))
         try:
-            dirs = tuple(
-                held.enter_context(_emptied(parent))
-                for parent in unique or [held.enter_context(_temporary())]
-            )
+            if not unique_parents:
+                unique_parents = [held.enter_context(_temporary())]
+            dirs = tuple(held.enter_context(_emptied(parent)) for parent in unique_parents)
         except OSError as error:
             remedy = f"{error}; set it to a writable directory"
             raise refusal(_KEY, ",".join(map(str, parents)), remedy) from error
@@ -73,8 +72,9 @@ def _emptied(parent: Path) -> Iterator[Path]:
 def _temporary() -> Iterator[Path]:
     """Creates a temporary directory, after deleting those that killed brokers left."""
     pattern = f"{_TEMPORARY_PREFIX}*/{SCRATCH_NAME}/{META_PROPERTIES_NAME}"
-    # A running broker holds its directory's lock. It writes `meta.properties` only after locking,
-    # so a directory that is still being created does not match the pattern.
+    # A running broker's directory is safe: `_locked` fails on it with an `OSError`. A starting
+    # broker writes `meta.properties` only after locking, so until then its directory does not
+    # match.
     for meta_file in Path(tempfile.gettempdir()).glob(pattern):
         with suppress(OSError), _locked(meta_file.parent):
             temporary_dir = meta_file.parent.parent

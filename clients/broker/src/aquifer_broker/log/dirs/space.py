@@ -33,16 +33,21 @@ class Space(NamedTuple):
         """Returns the logs to erase so that a tenth of the disk becomes free.
 
         `sizes` has the size of each log that may be erased, oldest first, and logs are chosen in
-        that order. The smallest logs are spared, as long as together they would add at most a tenth
-        to the free space, or take at most a thousandth of the disk.
+        that order.
+
+        The smallest logs are never chosen, as long as their total size is negligible: at most a
+        tenth of the free space, or a thousandth of the disk. For example, if 10 MB is negligible,
+        logs of 2 MB and 5 MB stay, but a third one of 6 MB may be chosen.
         """
         negligible_bytes = max(self.free_bytes // 10, self.total_bytes // 1000)
-        # Reversing a descending sort puts the newer of two equally large logs first.
+        # Of two equally large logs the newer must come first, so that it is the one that stays.
+        # Reversing a stable descending sort achieves that.
         smallest_first = sorted(sizes, key=sizes.__getitem__, reverse=True)[::-1]
-        bytes_with_smaller = dict(
-            zip(smallest_first, accumulate(map(sizes.__getitem__, smallest_first)), strict=True)
-        )
-        to_erase, spare_bytes = [], self.spare_bytes
+        # Each log -> its size plus the sizes of all smaller logs.
+        running_totals = accumulate(sizes[key] for key in smallest_first)
+        bytes_with_smaller = dict(zip(smallest_first, running_totals, strict=True))
+        to_erase = []
+        spare_bytes = self.spare_bytes  # Negative while less than a tenth of the disk is free.
         for key in sizes:
             if spare_bytes < 0 and bytes_with_smaller[key] > negligible_bytes:
                 to_erase.append(key)

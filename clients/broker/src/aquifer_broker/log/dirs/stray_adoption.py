@@ -23,9 +23,12 @@ logger = structlog.get_logger(__name__)
 def adopt_strays(inventory: Inventory, topic_ids: Mapping[tuple[str, int], str]) -> None:
     """Renames the strays of the adopted partitions into place, and updates `inventory.logs`. Blocks.
 
-    An adopted partition's existing log is set aside if it is empty or of another topic id. That
-    happens even on a broker without a stray, because an empty log may have a higher epoch and win
-    the election. Nothing is deleted, and the call can be repeated after a crash.
+    First, the log that has an adopted partition's name is set aside if it is empty or has another
+    topic id. This is done even on a broker that has no stray to put back, because an empty log may
+    have a higher epoch and would then win the election. Second, each matching stray with records
+    takes its partition's name, if that name is free.
+
+    Nothing is deleted, and the call can be repeated after a crash.
 
     Args:
         topic_ids: The topic id of each adopted partition, by topic name and partition number.
@@ -41,7 +44,8 @@ def adopt_strays(inventory: Inventory, topic_ids: Mapping[tuple[str, int], str])
     in_place = {(log.topic, log.partition) for log in inventory.logs.values()}
     for path, log in inventory.strays.items():
         key = (log.topic, log.partition)
-        if topic_ids.get(key) == log.topic_id and not log.empty and key not in in_place:
+        is_adopted = topic_ids.get(key) == log.topic_id
+        if is_adopted and not log.empty and key not in in_place:
             inventory.logs[_put_back(path, key)] = log
 
 
@@ -57,13 +61,15 @@ def _put_back(stray: Path, key: tuple[str, int]) -> Path:
     path = log_dir / partition_directory(*key)
     if exists(path):  # This directory has no segment, so the inventory does not list it.
         _set_aside(path)
-    # The checkpoints describe the log that took this name after the stray, so they are dropped.
-    # The stray may date from a crash, so the log dir also loses its clean-shutdown marker.
+    # The checkpoints under this name belong to the log that replaced the stray, so they are
+    # dropped.
     checkpoints = DirCheckpoints(log_dir)
     checkpoints.read()
     checkpoints.forget(key)
     checkpoints.save()
+    # The stray may date from a crash, so the log dir must be recovered when it is opened.
     (log_dir / CLEAN_SHUTDOWN_NAME).unlink(missing_ok=True)
+    # Without its note file, the log does not count as being in the broker's trash.
     (stray / NOTE_NAME).unlink(missing_ok=True)
     stray.rename(path)
     fsync_directory(log_dir)

@@ -74,8 +74,8 @@ class TrashedLog:
     def may_make_room(self) -> bool:
         """Whether the log may be erased to free disk space.
 
-        Its topic must be known to be deleted, and its leader must have had time to report where the
-        log ends.
+        The topic must be known to be deleted. The log must also have been set aside `_REPORTING_S`
+        ago, which gives the partition's leader time to report where the log ends.
         """
         return self.is_proven and abs(time.time() - self.since_s) >= _REPORTING_S
 
@@ -158,10 +158,12 @@ def _read(log_dir: LogDir, path: Path) -> TrashedLog | None:
     """Returns the log in a stray directory, or None if that has no valid note."""
     with suppress(FileNotFoundError, NotADirectoryError, ValueError, KeyError, TypeError):
         # Stored by 0.5.0: a note that has the log start, and none of the other values.
+        # For such a note, the file's modification time stands in for `since_s`.
         note = {"since_s": (path / NOTE_NAME).stat().st_mtime}
         note |= json.loads((path / NOTE_NAME).read_bytes())
         if topic_id := read_topic_id(path):
             partition = TopicIdPartition(topic_id, str(note["topic"]), int(note["partition"]))
+            # `_NOTED` maps each field of `TrashedLog` that a note stores to the field's type.
             fields = {name: convert(note[name]) for name, convert in _NOTED.items() if name in note}
             return TrashedLog(partition, log_dir, path, **fields)
     return None

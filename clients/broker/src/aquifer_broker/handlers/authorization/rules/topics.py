@@ -70,7 +70,7 @@ _DELETION_BY_ID_SINCE: Final = 6
 async def produce(
     call: Call[ProduceRequest], access: Access, handler: Handler[ProduceRequest, ProduceAnswer]
 ) -> ProduceAnswer:
-    """Requires Write on each topic, and on the transactional id, whose denial fails all topics."""
+    """Requires Write on each topic and on the transactional id. A denied id fails all topics."""
     transaction_denial = _check_transaction(access, call.body)
     allowed, failed = [], []
 
@@ -96,7 +96,7 @@ def _check_transaction(access: Access, body: ProduceRequest) -> ErrorCode:
 
 
 def has_transactional_batch(body: ProduceRequest) -> bool:
-    """Whether a batch of a Produce request is marked as transactional."""
+    """Whether any batch of a Produce request has the transactional bit in its attributes."""
     for topic in body.topic_data:
         for data in topic.partition_data:
             batch = data.records or b""
@@ -122,7 +122,7 @@ async def _produce_partly(
         return {"responses": [*response["responses"], *failed]}
 
     result = await handler(with_body(call, replace(call.body, topic_data=tuple(allowed))))
-    if result is None:
+    if result is None:  # A request with acks=0 gets no response.
         raise InvalidRequestError(
             "not authorized with acks=0: closing the connection to notify the producer"
         )
@@ -135,13 +135,15 @@ def fetch(
     """Requires Read on each topic of a consumer's fetch.
 
     The handler applies the check, because a session includes topics that the request does not name.
-    A fetch with a replica id does not come from a broker, since brokers skip the rules. It is
-    recorded as denied, and the handler refuses it.
+
+    Requests of brokers never reach the rules, so a fetch with a replica id comes from a client that
+    poses as a follower. This rule records a denial for the audit log, and the handler refuses the
+    fetch.
     """
     if replica_id_of(call.body) < 0:
 
         def may_read(name: str) -> bool:
-            return not access.check(Operation.READ, ResourceType.TOPIC, name)
+            return access.check(Operation.READ, ResourceType.TOPIC, name) is ErrorCode.none
 
         return handler(replace(call, allows_topic=may_read))
     access.record((Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME), allowed=False)
@@ -182,8 +184,9 @@ async def metadata(
     def may_create(name: str) -> bool:
         return not _check_topic_or_cluster(access, Operation.CREATE, name)
 
-    # A topic that is deleted after its check would be created again, so the handler checks Create.
-    # If no topic is left, all are denied, because in v0 an empty list selects all topics.
+    # The handler gets a predicate for two cases. If a topic is deleted after the check above, the
+    # handler would create it again, which needs Create. If every topic was denied, v0 takes the
+    # empty list to mean all topics, so the predicate must reject them all.
     allows_topic = may_create if allowed else lambda _: False
     narrowed = with_body(call, replace(body, topics=allowed))
     response = await handler(replace(narrowed, allows_topic=allows_topic))
@@ -235,14 +238,15 @@ def delete_topics(
 ) -> Awaitable[DeleteTopicsResponse]:
     """Requires Delete on the cluster or on each topic.
 
-    Without the permission on the cluster, a deletion by name also requires Describe on the topic.
-    The error for a topic that is given by id names it only if the client may describe it.
+    Without Delete on the cluster, a deletion by name also requires Describe on the topic. If a
+    deletion by id is denied, the response reveals the topic's name only to a client with Describe.
     """
     if call.version < _DELETION_BY_ID_SINCE:
         return _DELETE_TOPICS_BY_NAME(call, access, handler)
 
     def failure(requested: DeleteTopicState, code: ErrorCode) -> DeletableTopicResult:
-        result, name = denials.deleted_topic(requested, code), access.topic_name(requested)
+        result = denials.deleted_topic(requested, code)
+        name = access.topic_name(requested)
         if name is not None and access.can_describe(name):
             result["name"] = name
         return result

@@ -71,8 +71,8 @@ async def add_partitions(
         if code := access.check(Operation.CLUSTER_ACTION, ResourceType.CLUSTER):
             return {"error_code": code, "results_by_transaction": ()}
         return await handler(call)
-    topics, key = body.v3_and_below_topics, body.v3_and_below_transactional_id
-    if code := access.check(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, key):
+    topics, transactional_id = body.v3_and_below_topics, body.v3_and_below_transactional_id
+    if code := access.check(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, transactional_id):
         failed = [denials.added_partitions(topic, code) for topic in topics]
         return {"results_by_topic_v3_and_below": failed}
     allowed, failed = await split(
@@ -80,8 +80,8 @@ async def add_partitions(
     )
     if not failed:
         return await handler(call)
-    code = ErrorCode.operation_not_attempted
-    skipped = [denials.added_partitions(topic, code) for topic in allowed]
+    not_attempted = ErrorCode.operation_not_attempted
+    skipped = [denials.added_partitions(topic, not_attempted) for topic in allowed]
     return {"results_by_topic_v3_and_below": skipped + failed}
 
 
@@ -91,10 +91,13 @@ def _check_marker(access: Access, marker: WritableTxnMarker) -> ErrorCode:
     A commit marker is always denied. An abort marker, which ends a hanging transaction (KIP-664),
     requires Alter or ClusterAction on the cluster.
     """
-    if marker.transaction_result:
+    is_commit = marker.transaction_result
+    if is_commit:
         return access.record(
             (Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME), allowed=False
         )
+    # Only `check` records a decision for the audit log, so one of the two operations is chosen
+    # first.
     has_cluster_action = access.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
     return access.check(
         Operation.CLUSTER_ACTION if has_cluster_action else Operation.ALTER, ResourceType.CLUSTER
