@@ -1,5 +1,6 @@
 """What a log tells operators about its growth and its next roll."""
 
+import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_core.config.definitions import LONG_MAX
 from fixtures.broker.logs import NOW_MS, client_batch
@@ -21,14 +22,23 @@ async def test_an_append_rolls_the_segment_at_the_reported_time(workshop):
     assert log.usage.growth() == (NOW_MS, 0, log.size_bytes)
 
 
-async def test_an_idle_segment_rolls_at_the_reported_time(workshop):
-    log = await workshop.open(LogConfig(remote_storage_enable=True, local_retention_ms=5000))
+@pytest.mark.parametrize("policy", [frozenset({"delete"}), frozenset()])
+async def test_an_idle_segment_rolls_at_the_reported_time(workshop, policy):
+    log = await workshop.open(
+        LogConfig(remote_storage_enable=True, local_retention_ms=5000, cleanup_policy=policy)
+    )
     await append(log)
     log.set_high_watermark(1)
     for late_ms, segments in ((0, 1), (1, 2)):
         workshop.clock.now = log.usage.active_segment(None).idle_roll_at_ms + late_ms
         await log.apply_local_retention()
         assert log.segment_count == segments
+
+
+async def test_no_idle_roll_is_reported_while_expiration_is_paused(workshop):
+    log = await workshop.open(LogConfig(retention_ms=5000, aquifer_expiration_paused=True))
+    await append(log)
+    assert log.usage.active_segment(None).idle_roll_at_ms is None
 
 
 async def test_endless_limits_fit_a_message(workshop):

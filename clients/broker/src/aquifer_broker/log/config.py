@@ -101,6 +101,15 @@ class LogConfig:
         return self.tiered and not (self.remote_log_copy_disable or self.is_converting_compacted)
 
     @property
+    def enforces_local_retention(self) -> bool:
+        """Whether retention by time and size deletes local segments at present.
+
+        Deleting the local copy of a remote segment loses nothing, so neither paused expiration nor
+        `cleanup.policy` stops it.
+        """
+        return self.copied_to_remote or (self.delete and not self.aquifer_expiration_paused)
+
+    @property
     def effective_local_retention_ms(self) -> int:
         """Local retention time with -2 resolved; the total one when nothing is copied."""
         if not self.copied_to_remote or self.local_retention_ms == -2:

@@ -133,7 +133,7 @@ def active_segment(
     """
     idle_roll_times_ms = []
     retention_ms = config.effective_local_retention_ms
-    if config.delete and retention_ms >= 0 and max_timestamp_ms >= 0:
+    if config.enforces_local_retention and retention_ms >= 0 and max_timestamp_ms >= 0:
         idle_roll_times_ms.append(max_timestamp_ms + retention_ms)
     if diskless_segment_ms is not None and diskless is not None:
         age_ms = diskless.deferred_age_ms or diskless_segment_ms

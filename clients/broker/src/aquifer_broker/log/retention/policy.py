@@ -71,9 +71,7 @@ def local_policy(state: BaseState, size_bytes: int) -> LocalRetentionPolicy:
     return LocalRetentionPolicy(
         retention_ms=config.effective_local_retention_ms,
         retention_bytes=config.effective_local_retention_bytes,
-        # Deleting the local copy of a remote segment loses nothing, so neither paused expiration
-        # nor `cleanup.policy` stops it.
-        delete=config.copied_to_remote or (config.delete and not config.aquifer_expiration_paused),
+        delete=config.enforces_local_retention,
         copied_to_remote=config.copied_to_remote,
         log_start_offset=state.kept_start_offset,
         start_offset=(
