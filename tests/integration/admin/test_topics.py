@@ -162,6 +162,7 @@ async def test_stateless_brokers_refuse_every_kind_that_needs_disks(
 
 async def test_a_kind_that_another_option_contradicts_is_a_usage_error() -> None:
     for options in (
+        "--tiered --config=remote.storage.enable=false",
         "--kind=classic --tiered",
         "--kind=classic --config=remote.storage.enable=TRUE",
         "--kind=tiered --diskless",

@@ -247,7 +247,7 @@ async def create(
     configs = dict(_pair("--config", text) for text in config or ())
     # `_imply` adds a config, and raises if `--config` has given it another value.
     if tiered:
-        configs[REMOTE_STORAGE_ENABLE] = "true"
+        _imply(configs, "--tiered", REMOTE_STORAGE_ENABLE, "true")
     if diskless:
         _imply(configs, "--diskless", DISKLESS_ENABLE, "true")
     if diskless_mode is not None:
