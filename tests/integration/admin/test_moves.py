@@ -11,6 +11,7 @@ from aquifer_core.cluster_metadata.moves import THROTTLE_CONFIG
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
+from fixtures.broker.cluster_steps import STATELESS_FEATURES
 from fixtures.clients.kafka_clients import consume, in_thread, produce
 from fixtures.metadata.cluster_calls import create, register
 from fixtures.polling import eventually
@@ -119,6 +120,14 @@ async def service(metadata_server):
         leases = {each: await register(stub, each, endpoints=[]) for each in (1, 2, 3)}
         await create(stub, "t", assignments=[pb.ReplicaAssignment(replicas=[1, 2])])
         yield AdminCommand(metadata=address), stub, leases
+
+
+async def test_conversion_is_a_remedy_for_too_few_disks_beside_stateless_brokers(service):
+    admin, stub, _ = service
+    assert "convert with" not in await refusal(admin, "brokers", "drain", "1", "2")
+    allocated = await call_unary(stub.AllocateBrokerId, pb.AllocateBrokerIdRequest())
+    await register(stub, allocated.broker_id, features=STATELESS_FEATURES)
+    assert "convert with" in await refusal(admin, "brokers", "drain", "1", "2")
 
 
 async def shared_configs(stub):

@@ -121,7 +121,7 @@ async def propose(
     """
     brokers = [broker for broker in snapshot.brokers if not broker.is_stateless]
     topics = _topics_to_plan(snapshot, goal)
-    plan = plan_moves(brokers, topics, goal)
+    plan = plan_moves(snapshot.brokers, topics, goal)
     crowded = (
         await crowded_brokers(session, brokers, IN_TRASH) if _brokers_getting_trash(plan) else []
     )
