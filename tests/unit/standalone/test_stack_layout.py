@@ -61,6 +61,13 @@ def test_brokers_upload_at_once_only_to_the_stacks_own_store(
     assert properties.get("diskless.wal.puts.per.second") == expected
 
 
+@pytest.mark.parametrize("value", ["a\\b", "zone ä", "one\nnode.id=7"])
+def test_a_brokers_property_arrives_as_it_was_given(build, tmp_path, value):
+    build(broker={"broker.rack": value})
+    properties = load_properties(tmp_path / "broker-1.properties")
+    assert (properties["broker.rack"], properties["node.id"]) == (value, "1")
+
+
 def test_a_negative_count_is_refused(build):
     with pytest.raises(InvalidConfigurationError, match="coordinators=-1: use 0 or more"):
         build(coordinators=-1)

@@ -20,6 +20,7 @@ from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.metadata_topic import TOPIC_MANAGER
 from aquifer_core.config.topic import is_true
 from aquifer_core.errors import InvalidConfigurationError, PreconditionError
+from aquifer_core.formats.log_dir.properties import format_properties
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.auth.identities import Role
 from aquifer_rpc.channel import connect
@@ -604,7 +605,7 @@ class Stack:
         broker_id = number + 1
         properties = self._root / f"broker-{broker_id}.properties"
         values = {**self._broker_properties(number), **self._added_properties.get(broker_id, {})}
-        properties.write_text("".join(f"{key}={value}\n" for key, value in values.items()))
+        properties.write_bytes(format_properties(values))
         tls = None
         if self.credentials:
             tls = new_context(ca_path=self.credentials.ca_file)
