@@ -1,6 +1,9 @@
 """`aquifer trash restore --as` returns exactly the records between a log's two starts, wherever they are stored."""
 
+import dataclasses
+
 import pytest
+from aquifer_admin.trash import requests
 from aquifer_core.errors import PreconditionError, RemoteResourceNotFoundError, UnavailableError
 from aquifer_core.runtime import patience
 from aquifer_metadata.adapters.postgres.remote_log import fates
@@ -262,7 +265,19 @@ async def test_disabling_tiering_says_that_untiered_records_leave_the_trash(clus
 
 
 @pytest.mark.wide
-async def test_a_restore_of_one_reason_leaves_the_other_records_restorable(cluster):
+@pytest.mark.parametrize("late", ["", "retention_time", "retention_time below_log_start"])
+async def test_a_restore_of_one_reason_leaves_the_other_records_restorable(
+    cluster, monkeypatch, late
+):
+    """The segments of the `late` reasons reach the trash just after the command has listed it."""
+    read_trash = requests.read_trash
+
+    async def read_too_early(*args):
+        monkeypatch.setattr(requests, "read_trash", read_trash)
+        trash = await read_trash(*args)
+        arrived = [row for row in trash.segments if row.reason not in late.split()]
+        return dataclasses.replace(trash, segments=arrived)
+
     await cluster.create("coordinated")
     await cluster.tier("coordinated")
     await cluster.json("aquifer topics alter coordinated --set retention.ms=1 --yes")
@@ -272,6 +287,7 @@ async def test_a_restore_of_one_reason_leaves_the_other_records_restorable(clust
     await cluster.tier("coordinated")
     await cluster.delete_records("coordinated", 15)
     await cluster.until_trashed("coordinated", 15)
+    monkeypatch.setattr(requests, "read_trash", read_too_early)
 
     await cluster.json("aquifer trash restore coordinated --as newer --reason below_log_start")
     await cluster.json("aquifer trash restore coordinated --as older --reason retention_time")

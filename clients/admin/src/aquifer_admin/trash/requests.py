@@ -96,11 +96,13 @@ async def restore_records(
     earlier_requests = [
         e for e in all_requests if e.restore.name == new_name and topic_id in (None, e.topic_id)
     ]
-    if not (rows := _choose(trash, name, topic_id, reasons)) and not earlier_requests:
-        # The segments may still be on their way to the trash. `in_transit` describes those that
-        # have not arrived by the end of the wait.
+    rows = _choose(trash, name, topic_id, reasons)
+    if (reasons or not rows) and not earlier_requests:
+        # The wanted segments, or those of other reasons, may still be on their way to the trash.
+        # `in_transit` describes the segments that have not arrived by the end of the wait.
         in_transit = await await_arrivals(metadata, name, topic_id)
-        rows = _choose(await read_trash(session, name), name, topic_id, reasons)
+        trash = await read_trash(session, name)
+        rows = _choose(trash, name, topic_id, reasons)
     # A repeated call follows the earlier request if that is still running, or if it has succeeded
     # and left nothing more to restore.
     for each in earlier_requests:
@@ -140,8 +142,10 @@ async def restore_records(
         )
     if not source_ids:
         raise contents.nothing_in_trash(name, topic_id)
-    # The restore is partial if `reasons` leaves some of the source's rows in the trash.
-    is_partial = len(rows) < len(_choose(trash, name, source_ids[0], ()))
+    # The restore is partial if `reasons` leaves some of the source's records in the trash. The
+    # reasons of segments in transit are unknown, so those may be among them.
+    has_other_rows = len(rows) < len(_choose(trash, name, source_ids[0], ()))
+    is_partial = has_other_rows or bool(reasons and in_transit)
     partition_count = max(((row.partition or 0) + 1 for row in rows), default=0)
     restore = Restore(
         name=new_name, reasons=reasons, is_partial=is_partial, min_partitions=partition_count
