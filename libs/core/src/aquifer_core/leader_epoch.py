@@ -88,8 +88,9 @@ class LeaderEpochCache:
     def assign(self, epoch: int, start_offset: int) -> bool:
         """Record that an epoch starts at an offset; idempotent.
 
-        Entries with an equal or higher epoch or start offset are removed first. The latest epoch
-        seen again at a higher offset changes nothing.
+        Conflicting entries are removed first: those whose epoch is at least `epoch`, and those
+        whose start is at least `start_offset`. Nothing changes if `epoch` is already the latest
+        epoch and starts at or before `start_offset`.
 
         Returns:
             Whether anything changed.
@@ -102,9 +103,10 @@ class LeaderEpochCache:
         latest = self.latest
         if latest and epoch == latest.epoch and start_offset >= latest.start_offset:
             return False
-        while (latest := self.latest) is not None and (
-            latest.epoch >= epoch or latest.start_offset >= start_offset
-        ):
+        while self._entries:
+            latest = self._entries[-1]
+            if latest.epoch < epoch and latest.start_offset < start_offset:
+                break
             self._entries.pop()
         self._entries.append(LeaderEpochEntry(epoch, start_offset))
         return True
@@ -112,7 +114,7 @@ class LeaderEpochCache:
     def truncate_from_start(self, start_offset: int) -> bool:
         """Remove epochs that end before the new log start offset; idempotent.
 
-        The last entry at or below the offset stays, moved to the offset.
+        The epoch that holds `start_offset` stays, and `start_offset` becomes its start.
 
         Returns:
             Whether anything changed.
@@ -152,6 +154,7 @@ class LeaderEpochCache:
         if epoch == self._entries[-1].epoch:
             return epoch, log_end_offset
         next_index = bisect_right(self._entries, epoch, key=lambda entry: entry.epoch)
+        # As in Kafka, an epoch below all entries is returned itself, and ends at the first entry.
         floor_epoch = self._entries[next_index - 1].epoch if next_index else epoch
         return floor_epoch, self._entries[next_index].start_offset
 
@@ -163,10 +166,10 @@ class LeaderEpochCache:
     def entries_in_range(
         self, start_offset: int, end_offset_exclusive: int
     ) -> tuple[LeaderEpochEntry, ...]:
-        """Return the entries that cover a range of offsets, with the first moved up to `start_offset`.
+        """Return the epochs that cover a range of offsets (Kafka's `epochEntriesInRange`).
 
-        A start of -1 leaves the entries as they are, from the beginning on (`epochEntriesInRange`,
-        Kafka's RLMCopyTask).
+        If the first epoch starts below `start_offset`, it is returned with that start instead. A
+        `start_offset` of -1 means the beginning of the log, as in Kafka's RLMCopyTask.
         """
         copy = LeaderEpochCache()
         copy._entries = list(self._entries)
@@ -253,23 +256,23 @@ def is_segment_within_leader_epochs(
     comparable = [
         LeaderEpochEntry(*item) for item in segment_epochs.items() if item[0] >= first_lineage_epoch
     ]
-    if not comparable or comparable[0].epoch not in lineage:
+    if not comparable:
         return False
-    # The segment must not begin an epoch before the lineage does, except the lineage's first.
-    if (
-        comparable[0].epoch != first_lineage_epoch
-        and comparable[0].start_offset < lineage[comparable[0].epoch]
-    ):
+    first, *later_in_segment = comparable
+    if first.epoch not in lineage:
+        return False
+    # The segment's first epoch must not start earlier in the segment than in the lineage. The
+    # lineage's first epoch is exempt, because deletions may have raised its start.
+    if first.epoch != first_lineage_epoch and first.start_offset < lineage[first.epoch]:
         return False
     later_lineage = [
         LeaderEpochEntry(epoch, start_offset)
         for epoch, start_offset in lineage.items()
-        if epoch > comparable[0].epoch
+        if epoch > first.epoch
     ]
-    # The segment's remaining epochs must be consecutive entries of the lineage, and the next entry
-    # must start after the segment.
-    later_in_segment = comparable[1:]
+    # The segment's later epochs must be the lineage's next entries, with the same start offsets.
     if later_in_segment != later_lineage[: len(later_in_segment)]:
         return False
-    next_entry = later_lineage[len(later_in_segment) : len(later_in_segment) + 1]
-    return not next_entry or end_offset < next_entry[0].start_offset
+    # If the lineage has further epochs, the segment must end before the first of them starts.
+    further_epochs = later_lineage[len(later_in_segment) :]
+    return not further_epochs or end_offset < further_epochs[0].start_offset

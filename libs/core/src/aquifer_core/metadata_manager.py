@@ -310,9 +310,11 @@ class RemoteLogMetadataManager(ABC):
     ) -> None:
         """Raises the recorded log start to `offset`, or lowers it if it still is `recorded`. Idempotent.
 
-        A leader calls this to withdraw a log start that belongs to a lineage which an unclean
-        election gave up. The default cannot lower the offset, so callers still limit a recorded
-        start with `RecordedLogStart.within`.
+        After an unclean election, the recorded log start may come from a lineage that was given up.
+        The new leader calls this to lower it, and passes the value that it has read as `recorded`.
+
+        This default implementation can only raise the log start. Callers must therefore still cap
+        a recorded start with `RecordedLogStart.within`.
 
         Raises:
             StaleLeaderEpochError: a higher leader epoch has been seen for the partition.

@@ -38,11 +38,13 @@ class PlanReader:
     async def offset_after_gap(self, plan: FetchPlan) -> int | None:
         """Returns the offset at which to continue after `records` has yielded nothing for a plan.
 
-        That is the offset after the segment's readable part, if the segment has no batch left.
-        Returns None if it has a batch, which was larger than the plan's `max_bytes`.
+        An empty read has two possible causes. If the segment has no batch left, the result is the
+        offset after the segment's readable part. If the next batch is larger than the plan's
+        `max_bytes`, nothing may be skipped, and the result is None.
         """
         assert plan.segment is not None
         if not self.min_one_batch:
+            # Read again with `min_one_batch`, which yields the next batch whatever its size.
             probe = replace(self, min_one_batch=True).records(replace(plan, max_bytes=1))
             if [piece async for piece in probe]:
                 return None

@@ -143,8 +143,10 @@ class RemoteStorageManager(ABC):
     ) -> None:
         """Erases what the store still has of a partition whose topic is deleted for good. Idempotent.
 
-        This covers every segment, complete or not. With `superseded`, it instead erases a live
-        partition's data that has no manifest and whose offsets are in other segments.
+        Every segment of the partition is erased, complete or not.
+
+        With `superseded`, the partition is still live. Data is then erased only if it has no
+        manifest and other segments hold its offsets.
 
         The default erases nothing, so objects that metadata does not list stay in the store.
         """

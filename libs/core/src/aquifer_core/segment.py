@@ -166,7 +166,9 @@ class RemoteLogSegmentMetadata:
         return {epoch: (start, end) for (epoch, start), end in zip(epochs, ends, strict=True)}
 
     def with_update(self, update: RemoteLogSegmentMetadataUpdate) -> Self:
-        """The metadata after an update: state, broker, event time and custom metadata are replaced, even by None.
+        """Returns a copy with the update's state, broker, event time and custom metadata.
+
+        The custom metadata is replaced even if the update has None.
 
         Raises:
             InvalidRequestError: the update is for another segment.

@@ -23,27 +23,29 @@ def evidence_from_pb(
 ) -> OffsetEvidence:
     """Combines what the database (`stored`) and the leader (`led`) say of a partition's offsets.
 
+    The result says which offsets must be in remote segments (`tiered`) and which must be in the
+    journal (`journaled`), and which segments and chunks exist.
+
     Without the leader's report, only the offsets that the database knows of are checked. Fetch the
-    leader's report first, so that whatever it calls tiered is already in the database's.
+    leader's report first, so that the database's report has every segment that the leader counts.
     """
     # The lists are flat. `runs` has triples of leader epoch, start and end, `chunks` pairs of start
     # and end, and `lineage` pairs of leader epoch and start.
     runs, chunks = list(stored.segment_runs), list(stored.journal_runs)
-    segments = list(zip(runs[::3], map(range, runs[1::3], runs[2::3], strict=True), strict=True))
+    run_epochs, run_starts, run_ends = runs[::3], runs[1::3], runs[2::3]
+    segments = list(zip(run_epochs, map(range, run_starts, run_ends, strict=True), strict=True))
     lineage = [] if led is None else list(led.lineage)
     is_coordinated = stored.HasField("released_offset")
     if is_coordinated:
+        # The database's offsets date from the last checkpoint, so the leader's may be higher.
         start = max(stored.log_start_offset, 0 if led is None else led.log_start_offset)
         tiered_end = max(start, stored.released_offset, 0 if led is None else led.untiered_offset)
     elif led is not None:
         start, tiered_end = led.log_start_offset, led.untiered_offset
     else:
-        start = (
-            stored.log_start_offset
-            if stored.HasField("log_start_offset")
-            else min(runs[1::3], default=0)
-        )
-        tiered_end = max(runs[2::3], default=0)
+        has_log_start = stored.HasField("log_start_offset")
+        start = stored.log_start_offset if has_log_start else min(run_starts, default=0)
+        tiered_end = max(run_ends, default=0)
     return OffsetEvidence(
         tiered=range(start, tiered_end),
         segments=segments,
@@ -70,6 +72,7 @@ def default_findings(
 
     A dispute is only a warning if no topic relies on the default.
     """
+    # `dispute` describes which brokers have another value. It is empty if all brokers agree.
     for default in filter(attrgetter("dispute"), defaults):
         cause = f"the default of {default.key} is {default.dispute}"
         if default.is_changing:
@@ -80,12 +83,13 @@ def default_findings(
         affected = [
             topic.name for topic in topics if relies_on(default.key, topic.configs, defaults)
         ]
+        broker_setting = TOPIC_DEFINITIONS[default.key].synonyms[0]
         finding = FindingCode.DEFAULTS_DISPUTED.found(
             default.key,
             f"{cause}, so topics that rely on it delete nothing"
             + (f", such as {affected[0]}" if affected else ""),
             (
-                f"state the same {TOPIC_DEFINITIONS[default.key].synonyms[0]} in every broker's "
+                f"state the same {broker_setting} in every broker's "
                 f"settings, or set {default.key} on those topics"
             ),
         )

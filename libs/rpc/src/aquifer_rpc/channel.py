@@ -121,9 +121,12 @@ class Channel(grpc.aio.Channel):
         is_source: bool = False,
         authority: str | None = None,
     ) -> None:
+        """Creates the channel without connecting. `connect` describes the arguments."""
         identity = identity or ClusterIdentity.current()
+        # `peers` has the process's zone, and collects the replicas that it cannot reach.
         peers = identity.peers if identity else Peers()
         self._settings = settings
+        # The membership adds the headers that identify the caller's cluster and database.
         self._membership = Membership(
             witness=witness, identity=identity, is_source=is_source or witness is not None
         )
@@ -131,6 +134,8 @@ class Channel(grpc.aio.Channel):
         self._resolver = Resolver(
             targets, settings, partial(_raw_channel, settings), peers.zone, authority
         )
+        # gRPC normally shares connections between channels. With these settings it opens a new one,
+        # which the monitor needs to replace a dead connection.
         self._private_connection_settings = settings.model_copy(update={"private_connection": True})
         self._monitor = Monitor(
             self._resolver,
@@ -166,7 +171,8 @@ class Channel(grpc.aio.Channel):
     async def channel_ready(self) -> None:
         """Waits until any address is connected. The caller must set a timeout."""
         ready: set[asyncio.Task[None]] = set()
-        while not ready:  # the addresses may change meanwhile
+        # Each wait ends after one DNS refresh interval, because the addresses may have changed.
+        while not ready:
             await self._resolver.refresh()
             waits = [
                 asyncio.create_task(endpoint.channel.channel_ready())
@@ -210,13 +216,13 @@ class Channel(grpc.aio.Channel):
             UnavailableError: Every attempt has failed.
         """
         settings, failure = self._settings, "no address"
-        headers = [*self._membership.headers(), *([self._token.header()] if self._token else ())]
+        headers = list(self._membership.headers())
+        if self._token:
+            headers.append(self._token.header())
         with CallRecord(method) as record:
             for endpoint in self._endpoints.order(method.encode()):
-                target, options = (
-                    endpoint.target,
-                    _options(self._private_connection_settings, endpoint.authority),
-                )
+                target = endpoint.target
+                options = _options(self._private_connection_settings, endpoint.authority)
                 record.attempting(target)
                 if settings.tls is None:
                     channel = grpc.insecure_channel(target, options)

@@ -64,12 +64,13 @@ async def whole_changes(
     fragments: list[bytes] = []
     async with aclosing(parts):
         async for part in parts:
-            if whole is None:
+            if whole is None:  # The part begins a change.
                 whole = part
             elif fragment := part.fragment:
                 fragments.append(fragment)
             else:
-                # Any fragments since the last ordinary part form one serialized part together.
+                # The fragments collected so far are the serialized bytes of one oversized part,
+                # which precedes this part. Merging no bytes changes nothing.
                 whole.MergeFromString(b"".join(fragments))
                 fragments.clear()
                 whole.MergeFrom(part)
@@ -81,11 +82,12 @@ async def whole_changes(
 
 
 def _joined(whole: pb.WatchClusterMetadataResponse) -> pb.WatchClusterMetadataResponse:
-    """Finishes a change that was merged from several parts, by joining the pieces of split topics.
+    """Returns the change with one entry for each topic.
 
-    `continues` is still set on such a change from its first part. A change that came in one part is
-    returned as it is.
+    A topic whose partitions were split among several parts has several entries after the parts are
+    merged. Those entries are joined in place.
     """
+    # A change that came in several parts still has `continues` set from its first part.
     if whole.continues:
         whole.continues = False
         change = whole.snapshot if whole.HasField("snapshot") else whole.delta

@@ -72,8 +72,9 @@ class PartitionFacts:
     def referenced(self, epoch: int) -> list[tuple[int, int, KnownSegment]]:
         """Returns the finished segments that serve reads in a leader epoch, by first offset.
 
-        Each item is the first and last offset within the epoch, and the segment. A segment whose
-        range another finished segment covers is left out.
+        Each item is (first offset in the epoch, last offset in the epoch, segment). A segment is
+        left out if another finished segment has all of its offsets. Of two segments with the same
+        offsets, the one that finished later is returned.
         """
         finished = [
             (*known.metadata.epoch_ranges()[epoch], known)
@@ -194,7 +195,11 @@ class PartitionFacts:
 
 
 def _covers(other: tuple[int, int, KnownSegment], entry: tuple[int, int, KnownSegment]) -> bool:
-    """Whether `other`'s offsets strictly contain `entry`'s, or are the same and were copied later."""
+    """Whether the segment `other` makes the segment `entry` redundant.
+
+    Each argument is (first offset, last offset, segment). `other` must have all offsets of `entry`.
+    If both have the same offsets, the copy of `other` must also have finished later.
+    """
     start, end, known = entry
     other_start, other_end, other_known = other
     if other_start > start or other_end < end:

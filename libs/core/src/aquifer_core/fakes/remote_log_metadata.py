@@ -9,7 +9,7 @@ from aquifer_core.capabilities.partition_summary import MAX_SUMMARIES, Partition
 from aquifer_core.capabilities.segment_run import SegmentRun, trimmed_run
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause, check_new_pauses
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.fakes.partition_facts import PartitionFacts
+from aquifer_core.fakes.partition_facts import KnownSegment, PartitionFacts
 from aquifer_core.fakes.segment_history import SegmentHistory
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import (
@@ -65,8 +65,10 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         lifecycle.check_partition_accepts_segments(tip, partition.delete_state)
         existing = self._find(metadata.segment_id)
         if existing is not None:
+            # A retry must repeat the same metadata.
             lifecycle.check_same_segment(existing, metadata)
         elif (last_state := self._history.last_state(metadata.segment_id.id)) is not None:
+            # Only the history knows the id, so the segment was deleted and cannot start again.
             lifecycle.check_transition(metadata.segment_id, last_state, metadata.state)
         partition.see_epoch(leader_epoch)
         if existing is None:
@@ -99,7 +101,10 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def remote_log_segment_metadata(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """Returns the finished segment that holds the offset in the epoch; of several, the last to start."""
+        """Returns the finished segment that holds the offset in the leader epoch, or None.
+
+        If several segments hold the offset, the one with the highest first offset is returned.
+        """
         partition = self._of(topic_id_partition)
         if partition.forgotten:
             raise lifecycle.partition_gone(topic_id_partition)
@@ -118,6 +123,10 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def put_remote_partition_delete_metadata(
         self, metadata: RemotePartitionDeleteMetadata
     ) -> None:
+        """Records a step of a partition's deletion. Repeating a step changes nothing.
+
+        The last step drops the partition's segments and the pause of its tasks.
+        """
         tip = metadata.topic_id_partition
         partition = self._of(tip)
         lifecycle.check_partition_delete_transition(tip, partition.delete_state, metadata.state)
@@ -153,15 +162,16 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def next_segment_with_txn_index(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """Returns the epoch's first segment with a transaction index, from the one that holds `offset`.
+        """Returns the next segment of the leader epoch that has a transaction index.
 
-        Returns None if no segment holds the offset, or if a gap in the offsets comes first.
+        The search starts with the segment that holds `offset`. It returns None if no segment holds
+        the offset, or if it reaches a gap in the offsets.
         """
         entries = self._of(topic_id_partition).referenced(leader_epoch)
-        first = bisect_right(entries, offset, key=lambda entry: entry[0]) - 1
-        if first < 0 or entries[first][1] < offset:
+        first = _index_holding(entries, offset)
+        if first is None:
             return None
-        last_covered_offset = entries[first][1]
+        _, last_covered_offset, _ = entries[first]
         for start, end, known in entries[first:]:
             if start > last_covered_offset + 1:
                 return None
@@ -182,18 +192,19 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         if partition.forgotten:
             raise lifecycle.partition_gone(topic_id_partition)
         entries = partition.referenced(leader_epoch)
-        first = bisect_right(entries, offset, key=lambda entry: entry[0]) - 1
-        if first < 0 or entries[first][1] < offset:
+        first = _index_holding(entries, offset)
+        if first is None:
             return SegmentRun(segments=(), may_have_transactions=False)
-        chain = [(start, end, known.metadata) for start, end, known in entries[first:]]
-        remaining = [segment for _, _, segment in chain] + [
+        rest_of_epoch = [(start, end, known.metadata) for start, end, known in entries[first:]]
+        in_later_epochs = [
             segment
             for segment in partition.listed()
             if segment.state is _State.COPY_SEGMENT_FINISHED
             and max(segment.segment_leader_epochs) > leader_epoch
         ]
+        remaining = [segment for _, _, segment in rest_of_epoch] + in_later_epochs
         return SegmentRun(
-            segments=tuple(trimmed_run(chain, offset, max_bytes)),
+            segments=tuple(trimmed_run(rest_of_epoch, offset, max_bytes)),
             may_have_transactions=not all(segment.txn_index_empty for segment in remaining),
         )
 
@@ -204,9 +215,10 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         timestamp_ms: int,
         min_end_offset: int = 0,
     ) -> RemoteLogSegmentMetadata | None:
-        """Returns the first finished segment of the lineage that reaches the timestamp and `min_end_offset`.
+        """Returns the first finished segment whose largest timestamp is at least `timestamp_ms`.
 
-        Of segments with the same start offset, the longest wins.
+        A segment counts only if it has records in the lineage at or after `min_end_offset`. Of
+        segments with the same start offset, the longest wins.
         """
         entries = lineage_entries(lineage)
         matching = (
@@ -258,7 +270,10 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     def _move_log_start(
         self, tip: TopicIdPartition, offset: int, leader_epoch: int, *, replaces: int | None
     ) -> None:
-        """Raises the recorded log start to `offset`, or lowers it if it still equals `replaces`."""
+        """Sets the recorded log start to `offset`, unless the partition's deletion has finished.
+
+        The log start may always rise. It may fall only if its current value equals `replaces`.
+        """
         partition = self._of(tip)
         partition.check_epoch(tip, leader_epoch)
         partition.see_epoch(leader_epoch)
@@ -330,3 +345,15 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
             if segment_id.id in partition.segments:
                 return partition.segments[segment_id.id].metadata
         return None
+
+
+def _index_holding(entries: Sequence[tuple[int, int, KnownSegment]], offset: int) -> int | None:
+    """Returns the index of the entry that holds `offset`, or None.
+
+    Each entry is (first offset, last offset, segment), and the entries are sorted by first offset.
+    """
+    index = bisect_right(entries, offset, key=lambda entry: entry[0]) - 1
+    if index < 0:
+        return None
+    _, last_offset, _ = entries[index]
+    return index if offset <= last_offset else None

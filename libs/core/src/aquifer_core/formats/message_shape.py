@@ -114,8 +114,11 @@ def request_walk(schema: type[Any]) -> Callable[[memoryview, int], Walk]:
     `ArrayTooLongError`, `ValueError` for a tagged field of the wrong size, or `IndexError` and
     `struct.error` where the bytes end too early.
     """
-    # The header's client id is never a compact string, and headers have no known tags.
-    header = [_Shape(_skip_string, 2, None), *([_tags({})] if schema.__flexible__ else [])]
+    # The walk starts at the header's client id, which is never a compact string. In flexible
+    # versions the header then has tagged fields, none of which is known.
+    header = [_Shape(_skip_string, min_bytes=2, fixed_bytes=None)]
+    if schema.__flexible__:
+        header.append(_tags({}))
     skip = _sequence([*header, *_fields(schema)]).skip
 
     def walk_request(frame: memoryview, max_elements: int) -> Walk:
@@ -130,7 +133,10 @@ def request_walk(schema: type[Any]) -> Callable[[memoryview, int], Walk]:
 def readable_response(
     schema: Any, body: bytes, position: int, error_codes: Collection[int]
 ) -> bytes:
-    """Returns a response without unknown tagged fields, and with -1 for codes not in `error_codes`.
+    """Returns a response's body in a form that kio's reader accepts.
+
+    Unknown tagged fields are removed. An error code that is not in `error_codes` becomes -1
+    (UNKNOWN_SERVER_ERROR).
 
     The response's fields begin at `position`, both in `body` and in the result. A malformed
     response raises the errors that `request_walk` lists.
@@ -179,36 +185,41 @@ def _field(kafka_type: str | None, hint: Any, flexible: bool) -> _Shape:
     `kafka_type` is None for a struct and for an array of structs.
     """
     inner = without_none(hint)
+    is_nullable = inner is not hint
+    # kio declares an array as `tuple[Item, ...]`.
     if typing.get_origin(inner) is tuple:
         (item, _) = typing.get_args(inner)
         element = _entity(item) if kafka_type is None else _scalar(kafka_type, flexible)
         return _array(element, flexible)
     if kafka_type is not None:
         return _scalar(kafka_type, flexible)
-    return _entity(inner) if inner is hint else _nullable(_entity(inner))
+    return _nullable(_entity(inner)) if is_nullable else _entity(inner)
 
 
 def _tags(known: Mapping[int, Skip]) -> _Shape:
     """Returns the shape of a section of tagged fields, given a skip function for each known tag.
 
-    Of a repeated tag, the last one is kept.
+    The section is a count, and then a tag, a size and the content of each field. The walk drops
+    fields with unknown tags. If a tag is repeated, only its last field is kept.
     """
 
     def skip_tags(buffer: memoryview, start: int, walk: Walk) -> int:
         """Skips the section, and adds an edit that rewrites it if a field is dropped or edited."""
-        if buffer[start] == 0:
+        if buffer[start] == 0:  # The section has no fields.
             return start + 1
         count, position = _unsigned(buffer, start)
         walk.count(count)
-        kept: dict[int, bytes] = {}
+        kept: dict[int, bytes] = {}  # Known tag -> the field's content, with its edits applied.
         outer_edits, is_edited = walk.edits, False
         for _ in range(count):
             tag, position = _unsigned(buffer, position)
             size, position = _unsigned(buffer, position)
             if tag in known:
-                # Edits within a field change its size, so they are applied here, apart from the rest.
+                # An edit inside this field also changes the field's declared size. So the field's
+                # edits are collected in a separate list, and applied here.
                 walk.edits = []
-                # Otherwise the reader would continue at a position that was never checked.
+                # The content must have the declared size. Otherwise kio's reader would continue at
+                # a position that was never checked.
                 if known[tag](buffer, position, walk) != position + size:
                     raise ValueError(f"the tagged field {tag} does not have its declared size")
                 kept[tag] = _edited(buffer, position, position + size, walk.edits)
@@ -299,13 +310,14 @@ def _sequence(shapes: Sequence[_Shape]) -> _Shape:
         else:
             steps.append((pending_fixed_bytes, shape.skip))
             pending_fixed_bytes = 0
+    trailing_fixed_bytes = pending_fixed_bytes
     if not steps:
-        return _fixed(pending_fixed_bytes)
+        return _fixed(trailing_fixed_bytes)
 
     def skip_all(buffer: memoryview, position: int, walk: Walk) -> int:
         for fixed_bytes_before, skip in steps:
             position = skip(buffer, position + fixed_bytes_before, walk)
-        return position + pending_fixed_bytes
+        return position + trailing_fixed_bytes
 
     return _Shape(skip_all, sum(shape.min_bytes for shape in shapes), None)
 

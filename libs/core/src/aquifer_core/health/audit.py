@@ -52,6 +52,7 @@ class Unaccounted(NamedTuple):
     def findings(self, where: TopicIdPartition, *, is_hidden: bool = False) -> Iterator[Finding]:
         """Yields a finding for each kind of missing offsets, and nothing if every offset is accounted for."""
         name = f"{where.topic}-{where.partition}" + (" in the trash" if is_hidden else "")
+        # The command names a topic in the trash by its id, since another topic may have its name.
         accept = accept_command(where.topic, where.partition, where.topic_id if is_hidden else None)
         if self.lost:
             yield FindingCode.OFFSETS_MISSING.found_in(
@@ -70,15 +71,15 @@ class Unaccounted(NamedTuple):
 def audit_offsets(evidence: OffsetEvidence) -> Unaccounted:
     """Returns the offsets that should be in a segment or in the journal, but are not.
 
-    Recorded gaps count as lost until an operator accepts them. It takes time linear in the number
-    of segments, if they are in order.
+    Recorded gaps count as lost until an operator accepts them. The audit takes time linear in the
+    number of segments, if the segments are in order.
     """
     accepted_gaps = [gap.offsets for gap in evidence.gaps if gap.accepted]
     unaccepted_gaps = [gap.offsets for gap in evidence.gaps if not gap.accepted]
     not_in_segments = without([evidence.tiered], _in_lineage(evidence))
     return Unaccounted(
-        without([*not_in_segments, *unaccepted_gaps], accepted_gaps),
-        without([evidence.journaled], evidence.chunks),
+        lost=without([*not_in_segments, *unaccepted_gaps], accepted_gaps),
+        unjournaled=without([evidence.journaled], evidence.chunks),
     )
 
 
@@ -95,19 +96,20 @@ def accept_command(
 
 
 def _in_lineage(evidence: OffsetEvidence) -> Iterator[range]:
-    """Yields the segments' offsets that lie within the leader's lineage; all if there is no lineage.
+    """Yields the offsets of each segment, cut to its epoch's range in the leader's lineage.
 
-    Readers find a segment by leader epoch and offset, so a segment that an unclean election gave up
-    holds nothing for them.
+    Readers find a segment by leader epoch and offset, so they cannot reach offsets that an unclean
+    election gave up. If there is no lineage, all offsets of all segments are yielded.
     """
-    # Each epoch ends where the next begins. A sentinel ends the last one with the tiered offsets.
+    # Each epoch ends where the next begins. An extra entry ends the last epoch at `tiered.stop`.
     borders = pairwise([*evidence.lineage, (-1, evidence.tiered.stop)])
     offsets_by_epoch = {epoch: (start, end) for (epoch, start), (_, end) in borders}
     for epoch, offsets in evidence.segments:
         if not offsets_by_epoch:
             yield offsets
-        elif span := offsets_by_epoch.get(epoch):
-            yield range(max(offsets.start, span[0]), min(offsets.stop, span[1]))
+        elif epoch in offsets_by_epoch:
+            epoch_start, epoch_end = offsets_by_epoch[epoch]
+            yield range(max(offsets.start, epoch_start), min(offsets.stop, epoch_end))
 
 
 def ranges_text(ranges: Sequence[range]) -> str:

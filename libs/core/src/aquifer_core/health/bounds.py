@@ -136,41 +136,60 @@ def compared(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
 def _with_end(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
     """Returns the known bounds with the end updated, and with a loss if the end fell.
 
-    Every later leader begins at or after a high watermark, so its lineage shows a fall even after
-    producers have written past the old end. An earlier fall is dropped once its records are back.
+    The leader's lineage shows a fall even after producers have written past the old end. For
+    example, the last audit saw the high watermark 100 in leader epoch 5. If epoch 6 starts at
+    offset 80, then offsets 80 to 99 are lost.
     """
+    # Forget each earlier fall whose records are back, and restore the start from before that fall.
     undone_falls = [loss for loss in known.losses if loss.move in _FALLS and _is_back(loss, seen)]
     losses = [loss for loss in known.losses if loss not in undone_falls]
     start = max([known.start_offset, *(loss.log_start_offset for loss in undone_falls)])
-    surviving_end, lost_epoch, divergence = (
-        seen.end_of(known.leader_epoch),
-        known.leader_epoch,
-        known.divergence,
-    )
-    if divergence:
-        end_offset = seen.end_of(divergence.leader_epoch)
-        is_exact = seen.reaches_back_to(divergence.leader_epoch)
-        if is_exact and divergence.end_offset < min(end_offset, known.end_offset):
-            # A disk from before the last fall has returned, and displaced the records written
-            # since. No lineage can show when those records are back, hence the epoch -1.
-            surviving_end, lost_epoch = divergence.end_offset, -1
-        divergence = divergence._replace(end_offset=end_offset)
-    # A declared start was committed too, even if no audit has seen the log since.
+    # The log once had committed records up to `committed_end`, and still has them up to
+    # `surviving_end`. The offsets below a declared start were committed too, even if no audit has
+    # seen them.
+    surviving_end, lost_epoch, divergence = _surviving_end(known, seen)
     committed_end = max(known.end_offset, start) if seen.end_offset < start else known.end_offset
-    if without([range(surviving_end, committed_end)], (gap.offsets for gap in seen.gaps)):
+    newly_lost = without([range(surviving_end, committed_end)], (gap.offsets for gap in seen.gaps))
+    if newly_lost:
         move = Move.END_FELL_BY_ELECTION if seen.allows_unclean_election else Move.END_FELL
-        if len(falls := [loss for loss in losses if loss.move in _FALLS]) >= _KEPT_FALLS:
+        falls = [loss for loss in losses if loss.move in _FALLS]
+        if len(falls) >= _KEPT_FALLS:
             # At the limit, the new fall replaces the most recent one.
             losses.remove(falls[-1])
         losses.append(Loss(move, surviving_end, committed_end, lost_epoch, start))
         if known.leader_epoch < seen.leader_epoch:
+            # Remember where the old epoch ends, so that a later audit notices if an old disk returns.
             divergence = Divergence(known.leader_epoch, seen.end_of(known.leader_epoch))
         if surviving_end < start:
             # The log fell below its declared start, so new records can take offsets below it.
             start = min(start, seen.start_offset)
+    # The known end follows the high watermark upward, but downward only after a fall.
     if surviving_end < committed_end or seen.high_watermark > known.end_offset:
         known = known._replace(end_offset=seen.high_watermark, leader_epoch=seen.leader_epoch)
     return known._replace(start_offset=start, losses=tuple(losses), divergence=divergence)
+
+
+def _surviving_end(known: KnownBounds, seen: SeenBounds) -> tuple[int, int, Divergence | None]:
+    """Finds the offset up to which the log still has the records that the last audit saw.
+
+    Usually that is where the known leader epoch ends in the reported lineage. The exception is a
+    disk that returns from before the last fall. For example, epoch 5 fell from offset 100 to 80,
+    which `known.divergence` records, and epoch 6 then wrote from 80. If epoch 5 ends at 100 again,
+    the old disk has displaced the records of epoch 6, so the surviving records end at 80.
+
+    Returns:
+        That offset, the leader epoch of any records lost after it, and the updated divergence. The
+        epoch is -1 for displaced records, because no lineage can show when they are back.
+    """
+    surviving_end, lost_epoch = seen.end_of(known.leader_epoch), known.leader_epoch
+    divergence = known.divergence
+    if divergence is None:
+        return surviving_end, lost_epoch, None
+    old_epoch_end = seen.end_of(divergence.leader_epoch)
+    is_exact = seen.reaches_back_to(divergence.leader_epoch)
+    if is_exact and divergence.end_offset < min(old_epoch_end, known.end_offset):
+        surviving_end, lost_epoch = divergence.end_offset, -1
+    return surviving_end, lost_epoch, divergence._replace(end_offset=old_epoch_end)
 
 
 def _is_back(fall: Loss, seen: SeenBounds) -> bool:
@@ -182,21 +201,27 @@ def _is_back(fall: Loss, seen: SeenBounds) -> bool:
 def _with_start(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
     """Returns the known bounds with the start updated, and with a loss if it rose undeclared.
 
-    A rise is found anew in every audit until an operator accepts it. If not all declarations are
-    known, the highest start of all replicas becomes the declared start. A rise after a rebuild is
-    then reported only for as long as expiration is paused.
+    Normally the audit knows every declaration, so any further rise is a loss. The known start then
+    stays below the lost offsets, and each audit finds the loss again until an operator accepts it.
+
+    Declarations can be missing, for example after a rebuild. The audit then waits until all
+    replicas have reported, and takes their highest log start as the declared start. A rise that it
+    finds after a rebuild may be legitimate, and is reported only while expiration is paused.
     """
-    dropped_moves = {Move.START_ROSE} | (
-        set() if seen.is_expiration_paused else {Move.START_ROSE_IN_REBUILD}
-    )
+    dropped_moves = {Move.START_ROSE}  # This loss is computed again below.
+    if not seen.is_expiration_paused:
+        dropped_moves.add(Move.START_ROSE_IN_REBUILD)
     losses = [loss for loss in known.losses if loss.move not in dropped_moves]
     start, basis = known.start_offset, known.basis
     accepted_gaps = (gap.offsets for gap in seen.gaps if gap.accepted)
     undeclared_rise = without([range(start, seen.start_offset)], accepted_gaps)
-    if basis is Basis.DECLARED or any(loss.move is Move.START_ROSE for loss in known.losses):
-        start = undeclared_rise[0].start if undeclared_rise else max(start, seen.start_offset)
+    has_unaccepted_rise = any(loss.move is Move.START_ROSE for loss in known.losses)
+    if basis is Basis.DECLARED or has_unaccepted_rise:
         if undeclared_rise:
+            start = undeclared_rise[0].start
             losses.append(Loss(Move.START_ROSE, start, undeclared_rise[-1].stop))
+        else:
+            start = max(start, seen.start_offset)
     elif seen.highest_start_offset is not None:
         if undeclared_rise and basis is Basis.RESTORED and seen.is_expiration_paused:
             losses.append(

@@ -97,11 +97,12 @@ def common_offers(brokers: Collection[BrokerInfo]) -> set[Offer]:
 
 
 def lacks(missing: Iterable[Offer]) -> list[str]:
-    """Returns a clause that describes each missing offer.
+    """Describes each missing offer in a clause, such as "it has no listener EXTERNAL".
 
     If a listener or its protocol is missing, that listener's further offers get no clause.
     """
     clauses, unusable_listeners = [], set()
+    # The ranks follow the order of `Kind`, so missing listeners and protocols come first.
     for listener, kind, value in sorted(missing, key=lambda offer: (_RANKS[offer.kind], offer)):
         if listener not in unusable_listeners:
             clauses.append(kind.lack.format(listener=listener, value=value))

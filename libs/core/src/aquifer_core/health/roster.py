@@ -60,8 +60,9 @@ def replica_at(
 ) -> Replica | None:
     """Returns the replica of a service that a caller on `host` means by `address`, or None.
 
-    `resolved` holds the addresses that DNS gives for `address`. A container's name disappears with
-    the container, so a name that does not resolve is taken for that of a replica that is gone.
+    `resolved` holds the addresses that DNS gives for `address`. A container's name stops resolving
+    when the container ends. So an unknown name that does not resolve matches every replica that is
+    gone and has not been replaced.
 
     Of several matches, one on the caller's host is preferred, then one that is running, then the
     one that reported last. Several running matches on other hosts are ambiguous, and give None.
@@ -75,6 +76,10 @@ def replica_at(
     matches.sort(
         key=lambda replica: (replica.host != host, replica.is_gone, replica.reported_ago_ms)
     )
-    if matches[1:] and matches[0].host != host and not matches[1].is_gone:
-        return None  # A forwarded port on the loopback may lead to any of them.
+    if len(matches) > 1:
+        best, second_best = matches[:2]
+        if best.host != host and not second_best.is_gone:
+            # Several running replicas on other hosts match. A forwarded port on the loopback may
+            # lead to any of them.
+            return None
     return next(iter(matches), None)

@@ -105,6 +105,7 @@ class Marker(NamedTuple):
                 producer_epoch=self.producer_epoch,
             )
         )
+        # The batch was encoded without a leader epoch.
         patch_header(data, 0, self.offset, self.leader_epoch)
         return RecordBatch(data)
 
@@ -194,14 +195,18 @@ def decode_floor(entry: bytes) -> int:
 
 
 def split_entries(data: bytes, prefix_bytes: int = 0) -> Iterator[bytes]:
-    """Yields the entries of a concatenation, each with the `prefix_bytes` bytes that precede it.
+    """Splits concatenated journal entries, whose first byte gives their kind and so their size.
+
+    In `data`, each entry follows a prefix of `prefix_bytes`, such as the key of its log. The prefix
+    is yielded together with the entry.
 
     Raises:
         CorruptDataError: An entry is incomplete, or of an unknown kind.
     """
     start = 0
     while start < len(data):
-        # A truncated prefix or an unknown kind gives an `end` past the data, and so the error.
+        # One check covers all errors. If the data ends within the prefix, `min` keeps the index
+        # valid and `end` lies past the data. An unknown kind gets a size that cannot fit either.
         kind = data[min(start + prefix_bytes, len(data) - 1)]
         end = start + prefix_bytes + _SIZES.get(kind, len(data) + 1)
         if end > len(data):

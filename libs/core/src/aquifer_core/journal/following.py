@@ -50,7 +50,11 @@ class Update(NamedTuple):
 
 
 def encode_positions(positions: Iterable[Position]) -> bytes:
-    """Packs positions into the bytes field of a `FollowLogs` request."""
+    """Packs positions into the bytes field of a `FollowLogs` request.
+
+    Every position has the same size. One without bounds has a false flag, and default bounds as
+    padding.
+    """
     return b"".join(
         [
             _POSITION.pack(

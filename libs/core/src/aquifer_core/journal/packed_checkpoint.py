@@ -72,7 +72,9 @@ class CheckpointUnpacker:
         return not self._rest
 
     def add(self, piece: bytes) -> None:
-        """Decodes the items that this piece completes.
+        """Decodes the items that this piece completes, into `logs`, `amended` and `chunks`.
+
+        The bytes of an incomplete last item stay in `_rest` until the next piece arrives.
 
         Raises:
             InvalidRequestError: An item is of an unknown kind.
@@ -80,10 +82,12 @@ class CheckpointUnpacker:
         data, start = self._rest, 0
         data += piece
         while start < len(data):
-            if (kind := data[start]) > _CHUNK:
+            kind = data[start]
+            if kind > _CHUNK:  # The kinds are numbered from 0, and `_CHUNK` is the last.
                 raise InvalidRequestError(f"a checkpoint has an item of the unknown kind {kind}")
             header = _CHUNK_HEADER if kind == _CHUNK else _LOG_HEADER
-            if (body_at := start + header.size) > len(data):
+            body_at = start + header.size
+            if body_at > len(data):
                 break
             _, key, *numbers, size_bytes = header.unpack_from(data, start)
             if body_at + size_bytes > len(data):

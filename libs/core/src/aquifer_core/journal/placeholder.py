@@ -85,7 +85,8 @@ class Coordinates(NamedTuple):
 def is_placeholder(batch: RecordBatch) -> bool:
     """Whether a batch is a placeholder.
 
-    Stored by 0.1.0: the attribute bit if a client set it, so that bit alone does not decide.
+    Stored by 0.1.0: ordinary batches in which a client had set the placeholder's attribute bit.
+    The bit alone therefore does not decide, and the size and the record's prefix must match too.
     """
     return (
         bool(batch.attributes & PLACEHOLDER_MASK)
@@ -104,7 +105,9 @@ def encode_placeholder(header: BatchHeader, file: WalFileId, position: int) -> b
     offset, length, leader_epoch, magic, crc, attributes = header[:6]
     last_offset_delta, base_ms, max_ms, producer_id, producer_epoch, sequence, _ = header[6:]
     wal_epoch, broker_id, broker_epoch, file_sequence = file
+    # The placeholder's CRC covers everything from the attributes on, so that part is packed first.
     crc_covered = _CRC_COVERED.pack(
+        # The batch's header fields. The placeholder itself is not compressed.
         attributes & ~CODEC_MASK | PLACEHOLDER_MASK,
         last_offset_delta,
         base_ms,
@@ -113,6 +116,7 @@ def encode_placeholder(header: BatchHeader, file: WalFileId, position: int) -> b
         producer_epoch,
         sequence,
         1,  # record count
+        # The only record, whose value has the coordinates: file, position, size and CRC.
         _PREFIX,
         wal_epoch,
         broker_id,
@@ -130,27 +134,34 @@ def encode_placeholder(header: BatchHeader, file: WalFileId, position: int) -> b
 
 
 def parse_placeholder(data: bytes) -> RecordBatch:
-    """Returns the placeholder in exactly `PLACEHOLDER_BYTES` bytes, after validating it.
+    """Validates an encoded placeholder of exactly `PLACEHOLDER_BYTES`, and returns it as a batch.
 
-    It must be one that `make_placeholder` could return, so that every log can append it.
+    Only a placeholder that `make_placeholder` could have returned is accepted, so that every log
+    can append it.
 
     Raises:
         InvalidRequestError: The bytes are not such a placeholder.
     """
     fields = _WHOLE.unpack(data)
     # The 13 fields of a batch header come first, and then the record with the coordinates.
-    header, (prefix, *file, _, size_bytes, _, suffix) = fields[:13], fields[13:]
+    header = fields[:13]
+    prefix, *file, _position, size_bytes, _batch_crc, suffix = fields[13:]
     _, length, _, magic, crc, attributes, delta, _, _, producer, epoch, sequence, count = header
     if (length, magic, count, prefix, suffix) != (_LENGTH, MAGIC, 1, _PREFIX, _SUFFIX):
         problem = "another layout"
     elif crc != crc32c(data[ATTRIBUTES_POSITION:]):
         problem = "a wrong checksum"
     elif attributes & _CHECKED_ATTRIBUTES != PLACEHOLDER_MASK:
+        # The placeholder bit must be set. The codec, control, delete horizon and timestamp type
+        # bits must be clear.
         problem = f"the attributes {attributes:#x}"
     elif delta < 0 or not BATCH_HEADER_BYTES <= size_bytes < 2**31:
         problem = "an invalid number of records or bytes"
-    elif (epoch < 0 or sequence < 0) if producer >= 0 else attributes & TRANSACTIONAL_MASK:
-        # A producer id needs an epoch and a sequence, and a transaction needs a producer id.
+    elif producer >= 0 and (epoch < 0 or sequence < 0):
+        # A producer id needs an epoch and a sequence.
+        problem = "an invalid producer"
+    elif producer < 0 and attributes & TRANSACTIONAL_MASK:
+        # A transaction needs a producer id.
         problem = "an invalid producer"
     elif min(file) < 0:
         problem = "an invalid file name"

@@ -60,15 +60,17 @@ class Round(NamedTuple):
             yield LogKey(entry[:KEY_BYTES]), entry[KEY_BYTES:]
 
     def runs(self) -> Iterator[bytes]:
-        """Yields the round's body in order, in pieces in which each entry follows the key of its log.
+        """Yields the round's entries in order, with consecutive batch entries joined into one run.
 
-        A piece is either a run of consecutive batch entries, or one entry of another kind.
+        An entry of any other kind is a run by itself. Within a run, each entry is preceded by the
+        key of its log.
 
         Raises:
             CorruptDataError: An entry is incomplete, or of an unknown kind.
         """
         data, start = self.data, _HEADER.size
         while start < len(data):
+            # The pattern matches as many consecutive batch entries as begin at `start`.
             if batches := _BATCHES.match(data, start):
                 run = batches[0]
             else:
@@ -78,7 +80,7 @@ class Round(NamedTuple):
 
 
 def decode_rounds(data: bytes) -> Sequence[Round]:
-    """The rounds in a concatenation.
+    """Decodes concatenated rounds, each of which is a header and a body of the size that it states.
 
     Raises:
         CorruptDataError: A round is incomplete.
@@ -91,15 +93,17 @@ def decode_rounds(data: bytes) -> Sequence[Round]:
                 f"the journal has a round of format {data[start]}; upgrade this service",
                 reason=ErrorReason.SCHEMA_MISMATCH,
             )
-        # A truncated header is padded, so that it fails the check for an incomplete round below.
+        # A truncated header is padded so that it can be unpacked. The check of `end` then fails.
         header = data[start : start + _HEADER.size].ljust(_HEADER.size, b"\xff")
         _, sequence, term, wal_epoch, previous_hash, size = _HEADER.unpack(header)
-        encoded = data[start : (start := start + _HEADER.size + size)]
-        if start > len(data):
+        end = start + _HEADER.size + size
+        if end > len(data):
             raise CorruptDataError(f"round {sequence} of the journal is incomplete")
+        encoded = data[start:end]
         rounds.append(
             Round(Head(sequence, _hash(encoded)), previous_hash, term, wal_epoch, encoded)
         )
+        start = end
     return rounds
 
 

@@ -163,11 +163,12 @@ class JournalStore(Protocol):
     ) -> Shards:
         """Renews a coordinator process's leases, gives it shards without an owner, and returns all shards.
 
-        A process that states an `impediment` gets no shard while another process has no impediment.
+        `problem` says why the process cannot serve its shard. `impediment` says why it should not
+        get a shard: such a process gets none while another process has no impediment.
 
-        With `shards`, the process gets only the shards that it wants, and the problem in each
-        shard's report replaces `problem`. Without `shards`, it wants the only shard, and is refused
-        if there are several.
+        With `shards`, the process gets only the shards in `shards.wanted`, and each shard's report
+        replaces `problem`. Without `shards`, the process asks for the cluster's only shard, and
+        the call is refused if the cluster has several.
         """
 
     async def release(self, lease: Lease) -> None:

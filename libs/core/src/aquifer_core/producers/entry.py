@@ -74,18 +74,19 @@ class ProducerEntry:
         return None
 
     def is_continued_by(self, batch: RecordBatch) -> bool:
-        """Whether a client's batch is plainly the producer's next one, which no check can refuse.
+        """Whether a client's batch simply continues this producer, so that no check can refuse it.
 
-        It must have the same epoch and the next sequence, and be transactional exactly if a
-        transaction is open. So it never begins a transaction.
+        The batch must have the same epoch and the next sequence. It must be transactional if a
+        transaction is open, and not transactional otherwise. A batch that begins a transaction
+        therefore gives False.
         """
         header = batch.header
+        has_open_transaction = self.txn_first_offset is not None
         return (
             bool(self.batches)
             and self.batches[-1].last_sequence + 1 == header[Field.BASE_SEQUENCE]
             and self.epoch == header[Field.PRODUCER_EPOCH]
-            and bool(header[Field.ATTRIBUTES] & TRANSACTIONAL_MASK)
-            is (self.txn_first_offset is not None)
+            and bool(header[Field.ATTRIBUTES] & TRANSACTIONAL_MASK) is has_open_transaction
         )
 
     def to_snapshot(self) -> StoredProducer:
@@ -140,19 +141,14 @@ class ProducerEntry:
             last_batch = StoredBatch(
                 stored.last_sequence, stored.last_offset, stored.offset_delta, stored.timestamp_ms
             )
-            entry.batches.extend(
-                BatchMetadata(
-                    _sequence_before(last_sequence, offset_delta),
-                    last_sequence,
-                    last_offset - offset_delta,
-                    last_offset,
-                    time_ms,
+            stored_batches = (*producer.earlier_batches, last_batch)
+            # A snapshot stores only a batch's last sequence and offset, and its offset delta.
+            for last_sequence, last_offset, offset_delta, time_ms in stored_batches:
+                first_sequence = _sequence_before(last_sequence, offset_delta)
+                first_offset = last_offset - offset_delta
+                entry.batches.append(
+                    BatchMetadata(first_sequence, last_sequence, first_offset, last_offset, time_ms)
                 )
-                for last_sequence, last_offset, offset_delta, time_ms in (
-                    *producer.earlier_batches,
-                    last_batch,
-                )
-            )
         return entry
 
 

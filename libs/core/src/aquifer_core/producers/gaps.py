@@ -12,6 +12,7 @@ _REMEMBERED: Final = 10_000
 def has_sequence_gap(entry: ProducerEntry | None, batch: RecordBatch) -> bool:
     """Whether earlier batches of an idempotent producer are missing."""
     if entry is None or entry.epoch < batch.producer_epoch:
+        # A new producer, or a new epoch of a producer, begins at sequence 0.
         return batch.base_sequence != 0
     # Sequences wrap at 2^31, so a batch is ahead if it leads by less than half of that range.
     is_ahead = 0 < (batch.base_sequence - entry.last_sequence) % 2**31 < 2**30
@@ -25,14 +26,18 @@ class UnknownProducers:
     """
 
     def __init__(self) -> None:
+        # (partition, producer id, epoch) -> the lowest sequence refused, and where it was stored.
         self._lowest_refused: dict[Hashable, tuple[int, Hashable]] = {}
 
     def is_oldest(self, partition: Hashable, batch: RecordBatch, stored: Hashable) -> bool:
-        """Whether a batch is an unknown producer's oldest outstanding one, and may be accepted.
+        """Records a batch of an unknown producer, and returns whether the batch may be accepted.
 
-        The batch's sequence need not be 0. `stored` identifies the place in storage of this attempt
-        to send the batch. Producers retry in order, so the lowest sequence seen is refused at
-        first, and accepted when a retry brings it again from another place.
+        Only the producer's oldest outstanding batch may be accepted, and its sequence need not be
+        0. So every batch is refused at first, and the lowest sequence is remembered. Producers
+        retry in order. If a retry brings that sequence again, no older batch is outstanding.
+
+        `stored` identifies where this attempt's copy of the batch is stored. A producer's retry is
+        stored in another place, which distinguishes it from a repeat of the same attempt.
 
         A batch whose predecessor failed at the sending broker must not be passed to this method.
         """
@@ -45,5 +50,6 @@ class UnknownProducers:
             del refused[key]
             return True
         if len(refused) > _REMEMBERED:
+            # Limit the memory: forget the producer that was added first.
             del refused[next(iter(refused))]
         return False

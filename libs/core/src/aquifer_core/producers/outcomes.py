@@ -28,11 +28,12 @@ def open_at_end(snapshot: bytes, end_offset: int) -> OpenAtEnd:
     """Returns the aborted and the undecided open transactions in a segment's producer snapshot.
 
     `end_offset` is the segment's last offset. Each transaction is given as if an abort marker came
-    right after the segment.
+    right after the segment. Transactions that are known to commit are left out.
 
     Raises:
         CorruptIndexError: The snapshot is corrupt.
     """
+    # The keys are True (commits), False (aborts) and None (undecided).
     by_committed = defaultdict(list)
     for _, producer_id, first_offset, committed in open_transactions(snapshot):
         by_committed[committed].append(
@@ -43,7 +44,7 @@ def open_at_end(snapshot: bytes, end_offset: int) -> OpenAtEnd:
                 last_stable_offset=-1,
             )
         )
-    return OpenAtEnd(tuple(by_committed[False]), tuple(by_committed[None]))
+    return OpenAtEnd(aborted=tuple(by_committed[False]), undecided=tuple(by_committed[None]))
 
 
 def distinct_transactions(entries: Iterable[AbortedTransaction]) -> list[AbortedTransaction]:

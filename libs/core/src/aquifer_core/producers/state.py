@@ -63,6 +63,7 @@ class ProducerState:
         self._unreplicated: dict[int, int] = {}
         self.map_end_offset = map_end_offset
         if entries:
+            # `load` is a generator, which the empty deque runs to its end.
             deque(self.load(encode_producers(entries)), maxlen=0)
 
     @classmethod
@@ -73,7 +74,7 @@ class ProducerState:
             CorruptIndexError: The snapshot is corrupt.
         """
         state = cls(offset)
-        deque(state.load(data), maxlen=0)
+        deque(state.load(data), maxlen=0)  # Runs the generator to its end.
         return state
 
     def load(self, snapshot: bytes) -> Iterator[None]:
@@ -142,19 +143,22 @@ class ProducerState:
         return [(producer_id, first_offset) for first_offset, producer_id in self._ongoing.items()]
 
     def is_continued_by(self, batch: RecordBatch) -> bool:
-        """Whether a client's batch is plainly its producer's next one, or the first of a new producer.
+        """Whether a client's batch is the common case, which no check can refuse.
 
-        No check can refuse such a batch, and it begins no transaction.
+        A new producer's batch must have sequence 0, and must not be transactional. A known
+        producer's batch must have the same epoch and the next sequence, and must be transactional
+        exactly if a transaction is open. A batch that begins a transaction therefore gives False.
         """
         attributes, _, _, _, producer_id, epoch, sequence, _ = batch.header[_ATTRIBUTES:]
         if (row := self._table.own_row(producer_id)) is None:
             return sequence == 0 and producer_id >= 0 and not attributes & TRANSACTIONAL_MASK
         _, known_epoch, last_sequence, last_offset, _, _, _, txn_first_offset = row
+        has_open_transaction = txn_first_offset >= 0
         return (
             last_sequence + 1 == sequence
             and known_epoch == epoch
             and last_offset >= 0  # A batch of this epoch is known.
-            and bool(attributes & TRANSACTIONAL_MASK) is (txn_first_offset >= 0)
+            and bool(attributes & TRANSACTIONAL_MASK) is has_open_transaction
         )
 
     def check(
@@ -170,9 +174,11 @@ class ProducerState:
         """
         if batch.producer_id < 0 or origin is AppendOrigin.REPLICATION:
             return None
+        # Most batches simply continue their producer, which is found without unpacking its entry.
         if origin is AppendOrigin.CLIENT and marker is None and self.is_continued_by(batch):
             return None
         if (entry := self._table.read(batch.producer_id)) is None:
+            # An unknown producer may have expired, so it may continue at any sequence.
             return None
         if origin is AppendOrigin.CLIENT:
             duplicate = entry.find_duplicate(
@@ -207,9 +213,10 @@ class ProducerState:
                 is_transactional=bool(attributes & TRANSACTIONAL_MASK),
             )
             return None
+        # The batch is a control batch. It has no marker if Kafka's cleaner has emptied it, and then
+        # it only updates the producer's epoch and timestamp.
         entry = self._entry_at_epoch(producer_id, epoch)
         entry.last_timestamp_ms = timestamp_ms
-        # Kafka's cleaner may have removed the marker, and kept its batch for the producer epoch.
         completed = None if marker is None else self._end_transaction(entry, marker, last_offset)
         self._table.write(entry)
         return completed
@@ -230,8 +237,8 @@ class ProducerState:
         """
         table, first_offset, last_offset = self._table, offsets.start, offsets.stop - 1
         self.map_end_offset = last_offset + 1
-        # The fast path updates the packed rows. Only the general path below makes room for a new
-        # producer, and clamps a negative epoch.
+        # Fast path: `add_batch` updates the packed rows in place, and returns False if it cannot.
+        # It does not handle a negative epoch, or a new producer when the table is full.
         if (
             epoch >= 0
             and (len(table) < PRODUCERS_PER_PARTITION.most or producer_id in table)
@@ -244,10 +251,14 @@ class ProducerState:
                 is_transactional=is_transactional,
             )
         ):
-            # A row's last field is its transaction's first offset, which this batch may have set.
-            if is_transactional and (row := table.own_row(producer_id)) and row[-1] == first_offset:
-                self._ongoing[first_offset] = producer_id
+            if is_transactional:
+                # A row's last field is the first offset of the producer's open transaction. If that
+                # is this batch's offset, the batch has begun the transaction.
+                row = table.own_row(producer_id)
+                if row and row[-1] == first_offset:
+                    self._ongoing[first_offset] = producer_id
             return
+        # General path: unpack the producer's entry, change it, and write it back.
         entry = self._entry_at_epoch(producer_id, epoch)
         entry.last_timestamp_ms = timestamp_ms
         last_sequence = (
@@ -298,12 +309,15 @@ class ProducerState:
         return self._table.remove_until(now_ms - expiration_ms)
 
     def make_room(self) -> bool:
-        """Expires the oldest producers if their number is near the limit, and returns whether it was.
+        """Expires the oldest producers if the log has over 96 % of the producers that it may have.
 
-        Call it in the background. An append at the limit expires producers too, but one producer's
-        batches may then cause a scan of many logs at once.
+        Returns whether the log was that full.
+
+        Call this in the background, so that appends rarely have to expire producers. One new
+        producer that writes to many full logs would otherwise cause a scan of all of them at once.
         """
-        if is_near := len(self._table) > PRODUCERS_PER_PARTITION.most * 24 // 25:
+        is_near = len(self._table) > PRODUCERS_PER_PARTITION.most * 24 // 25
+        if is_near:
             self._expire_oldest()
         return is_near
 
@@ -333,21 +347,14 @@ class ProducerState:
         go first, since a client cannot choose offsets. Transactional producers go last, because
         their epochs fence older instances.
         """
-        # A producer has a coordinator epoch once it has had a transaction marker.
-        removal_order = [
-            (coordinator_epoch >= 0, last_offset, table_position, producer_id)
-            for table_position, (
-                producer_id,
-                _,
-                _,
-                last_offset,
-                _,
-                _,
-                coordinator_epoch,
-                txn_first_offset,
-            ) in enumerate(self._table.own_rows())
-            if txn_first_offset < 0
-        ]
+        removal_order: list[tuple[bool, int, int, int]] = []
+        for table_position, row in enumerate(self._table.own_rows()):
+            producer_id, _, _, last_offset, _, _, coordinator_epoch, txn_first_offset = row
+            if txn_first_offset >= 0:
+                continue
+            # A producer has a coordinator epoch once it has had a transaction marker.
+            is_transactional = coordinator_epoch >= 0
+            removal_order.append((is_transactional, last_offset, table_position, producer_id))
         removal_order.sort()
         excess = len(self._table) - PRODUCERS_PER_PARTITION.most * 9 // 10
         self._table.remove([producer_id for *_, producer_id in removal_order[:excess]])
@@ -397,11 +404,8 @@ def _check_sequence(entry: ProducerEntry, batch: RecordBatch) -> None:
     first = batch.base_sequence
     if entry.epoch < 0:
         return
-    in_order = (
-        first == 0
-        if batch.producer_epoch != entry.epoch
-        else is_next_sequence(entry.last_sequence, first)
-    )
+    is_new_epoch = batch.producer_epoch != entry.epoch
+    in_order = first == 0 if is_new_epoch else is_next_sequence(entry.last_sequence, first)
     if not in_order:
         raise OutOfOrderSequenceError(
             f"sequence {first} of producer {batch.producer_id} epoch {batch.producer_epoch} "

@@ -43,12 +43,17 @@ class ProducerTable:
 
     def __init__(self) -> None:
         self.oldest_ms = _NEVER_MS
+        # Producer id -> its rows, joined.
         self._rows: dict[int, bytes] = {}
         self._size_bytes = 0
-        # Entries that a caller holds and may change. They overrule their rows.
+        # The unpacked entries that `pin` has handed out. A caller may change such an entry, so it
+        # takes precedence over the producer's rows until `_write_pinned` updates them.
         self._pinned: dict[int, ProducerEntry] = {}
-        # Producers that may have a batch with a later timestamp than their own, which a snapshot must not show.
+        # The ids of the producers in which an earlier batch may have a later timestamp than the own
+        # row. `snapshot` caps those timestamps. The dictionary serves as a set.
         self._disordered: dict[int, None] = {}
+        # Producer id -> its rows, for each producer that has changed since `take_changes`. It is
+        # None until the recording starts.
         self._changed: dict[int, bytes] | None = None
 
     def __len__(self) -> int:
@@ -127,18 +132,18 @@ class ProducerTable:
     ) -> bool:
         """Records a batch directly in its producer's packed rows, and returns whether it could.
 
-        That works for a producer's first batch, and for a further one in the same epoch. It returns
-        False and changes nothing if the epoch differs, or if the producer has no known batch, is
-        pinned, or has a stored transaction outcome.
+        This is the fast path for a new producer's first batch, and for a further batch in the same
+        epoch. It returns False and changes nothing if the epoch differs, or if the producer has no
+        known batch, has a pinned entry, or has a row with a transaction outcome.
         """
         first_offset, last_offset = offsets.start, offsets.stop - 1
         delta = last_offset - first_offset
-        # A row holds the sequence of the batch's last record.
-        sequence = -1 if sequence < 0 else (sequence + delta) & _MAX_SEQUENCE
+        last_sequence = -1 if sequence < 0 else (sequence + delta) & _MAX_SEQUENCE
+        # `txn_first` is the first offset of the producer's open transaction, or -1.
         if (rows := self._rows.get(producer_id)) is None:
             txn_first = first_offset if is_transactional else -1
             rows = ROW.pack(
-                producer_id, epoch, sequence, last_offset, delta, time_ms, -1, txn_first
+                producer_id, epoch, last_sequence, last_offset, delta, time_ms, -1, txn_first
             )
             self._put(producer_id, rows, time_ms)
             return True
@@ -156,16 +161,18 @@ class ProducerTable:
         # The former own row becomes that of an earlier batch, and the new own row follows it.
         added = _TWO_ROWS.pack(
             producer_id, epoch, old_sequence, old_offset, old_delta, old_ms, EARLIER_BATCH, -1,
-            producer_id, epoch, sequence, last_offset, delta, time_ms, coordinator_epoch, txn_first,
+            producer_id, epoch, last_sequence, last_offset, delta, time_ms, coordinator_epoch,
+            txn_first,
         )  # fmt: skip
+        # The slice keeps the three rows before the former own row, which makes five batches in all.
         self._put(producer_id, rows[-_KEPT_BYTES:-ROW_BYTES] + added, time_ms)
         return True
 
     def remove(self, producer_ids: Iterable[int]) -> None:
         """Forgets producers.
 
-        Their last changes stay recorded for `take_changes`. Otherwise an earlier state of theirs
-        could be loaded again.
+        `take_changes` still returns the last change of a removed producer. Otherwise the stored
+        snapshots would end with an older state of that producer, which could be loaded again.
         """
         if self._pinned:
             self._write_pinned()
@@ -201,8 +208,8 @@ class ProducerTable:
     def snapshot(self) -> bytes:
         """Returns the snapshot of all producers.
 
-        In it, no earlier batch has a later timestamp than its producer. The table's rows keep their
-        timestamps.
+        In the snapshot, the timestamps of a producer's earlier batches are capped at the timestamp
+        of its own row. The table itself keeps the original timestamps.
         """
         self._write_pinned()
         table = self._rows
@@ -211,6 +218,7 @@ class ProducerTable:
                 producer_id: _with_capped_timestamps(table[producer_id])
                 for producer_id in self._disordered
             }
+            # A producer whose rows the cap left unchanged is in order again.
             self._disordered = {
                 producer_id: None
                 for producer_id, rows in capped.items()
@@ -276,6 +284,8 @@ def _unpack(rows: bytes) -> ProducerEntry:
         txn_first_offset=txn_first_offset if txn_first_offset >= 0 else None,
     )
     for _, _, sequence, offset, delta, time_ms, kind, _ in ROW.iter_unpack(rows):
+        # `offset` is the last offset of this row's batch, and `last_offset` that of the own row.
+        # Batches count only if the own row has one.
         if offset < 0:
             # The row holds no batch, but may hold the open transaction's outcome.
             if txn_first_offset >= 0 and kind in (COMMITTED, ABORTED):
@@ -295,6 +305,6 @@ def _with_capped_timestamps(rows: bytes) -> bytes:
     """
     _, own_ms, _, _ = SUMMARY.unpack_from(rows, -ROW_BYTES)
     return b"".join(
-        ROW.pack(*batch, min(time_ms, own_ms), kind, begun)
-        for *batch, time_ms, kind, begun in ROW.iter_unpack(rows)
+        ROW.pack(*leading_fields, min(time_ms, own_ms), kind, txn_first_offset)
+        for *leading_fields, time_ms, kind, txn_first_offset in ROW.iter_unpack(rows)
     )

@@ -21,9 +21,10 @@ class EpochStarts:
             starts[epoch] = min(offset, starts.get(epoch, offset))
 
     def replaces(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """Whether a later epoch than the segment's begins at or before the segment's first offset.
+        """Whether a later leader epoch has replaced all of the segment's records.
 
-        A log that had both would serve none of the segment's records.
+        That is so if an epoch above the segment's last epoch begins at or before the segment's
+        first offset.
         """
         starts = self._starts[segment.topic_id_partition.partition]
         last_epoch = max(segment.segment_leader_epochs)

@@ -38,6 +38,7 @@ def first_difference(
     Both ends of the range are inclusive.
     """
     one_cache, other_cache = LeaderEpochCache(one), LeaderEpochCache(other)
+    # The lineages can begin to differ only at `first_offset`, or where either one starts an epoch.
     epoch_starts = {
         entry.start_offset
         for cache in (one_cache, other_cache)
@@ -97,22 +98,26 @@ def readable_until(
 ) -> int:
     """Returns the last offset that a read from `offset` may return from a segment.
 
-    The segment must have been found by leader epoch and offset. The result is where it stops
-    matching the lineage, or its end if there is no lineage. If it already differs at `offset`, the
-    result is the end of the segment's epoch that holds `offset`.
+    The result is the last offset at which the segment still matches the lineage. Without a lineage,
+    it is the segment's end.
+
+    The caller must have found the segment by leader epoch and offset. If the segment nevertheless
+    differs from the lineage at `offset`, the read is limited to the segment's epoch at `offset`.
     """
     if not lineage:
         return segment.end_offset
     if (last_offset := valid_until(segment, lineage, offset)) is not None:
         return last_offset
-    ends = (last for _, last in segment.epoch_ranges().values() if last >= offset)
-    return min(ends, default=segment.end_offset)
+    epoch_ends = (last for _, last in segment.epoch_ranges().values() if last >= offset)
+    return min(epoch_ends, default=segment.end_offset)
 
 
 async def batches_until(
     pieces: AsyncIterable[bytes | memoryview], last_offset: int
 ) -> AsyncGenerator[bytes]:
-    """The record batches of a stream that end at or below an offset. The caller closes the stream.
+    """Yields the whole batches of a byte stream, and stops before one that passes `last_offset`.
+
+    A piece of the stream may end within a batch. The caller closes the stream.
 
     Raises:
         CorruptRecordError: the bytes are not record batches.
@@ -129,7 +134,10 @@ async def batches_until(
 
 
 def _whole_batches(data: bytearray, last_offset: int) -> tuple[int, bool]:
-    """Returns the size of the leading whole batches up to an offset, and whether a later one follows."""
+    """Measures the leading whole batches that end at or below `last_offset`.
+
+    Returns their size in bytes, and whether a whole batch that passes `last_offset` follows them.
+    """
     size_bytes = 0
     for batch in iter_batches(data):
         if batch.last_offset > last_offset:

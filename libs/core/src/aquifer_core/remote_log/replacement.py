@@ -67,14 +67,15 @@ def check_inputs(
 def outdated_segments(segments: Iterable[RemoteLogSegmentMetadata]) -> set[KafkaUuid]:
     """Returns the ids of the stored segments that later generations have replaced.
 
-    Segments are chosen by descending generation. One that overlaps a chosen output is outdated as a
-    whole, unless some of its offsets are in no chosen segment. So the remaining segments hold all
-    offsets.
+    The first pass goes from the highest generation down, and keeps each segment that overlaps no
+    output kept so far. The second pass examines the other segments. Such a segment is outdated if
+    the kept segments have all of its offsets. Otherwise it is kept too, so that no offset is lost.
 
-    It does not matter which outputs were committed. Each output had the bounds of the current
-    segments when it got its generation, and could be committed only while that generation was the
-    newest.
+    An output is safe to keep even if metadata never committed it. When an output got its
+    generation, its offsets were exactly those of its inputs. And once a newer generation existed,
+    no older output could be committed.
     """
+    # `kept` has the offsets of all kept segments, and `kept_outputs` those of the outputs only.
     kept, kept_outputs, overlapped = _Offsets(), _Offsets(), []
     for segment in sorted(
         segments, key=lambda segment: (-segment.generation, segment.segment_id.id.raw)
@@ -89,7 +90,7 @@ def outdated_segments(segments: Iterable[RemoteLogSegmentMetadata]) -> set[Kafka
     for candidate in overlapped:
         if kept.contain(candidate):
             outdated.add(candidate.segment_id.id)
-        else:  # what replaced the rest of it has expired, or is lost
+        else:  # The output that replaced its other offsets has expired, or is lost.
             kept.add(candidate)
     return outdated
 
@@ -99,21 +100,25 @@ def has_outlived(
     later: RemoteLogSegmentMetadata,
     outputs: Iterable[RemoteLogSegmentMetadata],
 ) -> bool:
-    """Whether `segment` may hold data whose deletion compaction has already erased from `later`.
+    """Whether a log that has both `segment` and `later` could bring deleted data back (rule R9).
 
-    Such data is a value whose tombstone, or an aborted batch whose marker, was in `later`. A log
-    with both segments would bring it back (rule R9).
+    For example, `segment` has a value, and `later` had the tombstone for its key. Compaction first
+    replaced `segment` with an output without the value, and then erased the tombstone from `later`.
+    If the old `segment` is used again, the value returns. The same holds for an aborted batch and
+    its abort marker.
 
-    Tombstones and markers are removed only after everything before them was compacted. So the risk
-    exists if `segment` was never fully compacted, or if one of the `outputs` from before the
-    erasing round was to replace it. `later` must come from its manifest, which alone has
-    `erased_after`: the generation before that round, or 0 if nothing was erased.
+    `later` must come from its manifest, because only the manifest has `erased_after`. `outputs` are
+    the outputs that may have replaced `segment`.
     """
+    # The generation before the round that erased a tombstone or marker; 0 if none was erased.
     erased_after = later.rewrite.erased_after if later.rewrite else 0
     if not erased_after or later.end_offset <= segment.end_offset:
         return False
+    # Compaction erases a tombstone or marker only after it has compacted everything before it. So a
+    # segment that was never fully compacted predates the erasure.
     if segment.rewrite is None or segment.rewrite.compacted_below <= segment.end_offset:
         return True
+    # A compacted segment is stale too if a newer output overlapped it before the erasure.
     return any(
         segment.generation < output.generation <= erased_after
         and output.start_offset <= segment.end_offset
@@ -132,8 +137,12 @@ class _Offsets:
         """Adds a segment's offsets, merging them with the ranges that they overlap or adjoin."""
         for epoch, offsets in _epoch_ranges(segment):
             ranges, start, stop = self._ranges[epoch], offsets.start, offsets.stop
-            while (at := bisect_right(ranges, stop, key=_START)) and ranges[at - 1].stop >= start:
-                joined = ranges.pop(at - 1)
+            while True:
+                # Only the last range that starts at or before `stop` can touch the new range next.
+                last = bisect_right(ranges, stop, key=_START) - 1
+                if last < 0 or ranges[last].stop < start:
+                    break
+                joined = ranges.pop(last)
                 start, stop = min(start, joined.start), max(stop, joined.stop)
             insort(ranges, range(start, stop), key=_START)
 

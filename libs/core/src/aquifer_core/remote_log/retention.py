@@ -35,14 +35,21 @@ def plan_retention(
 ) -> RetentionPlan:
     """Selects the remote segments of a partition to delete now.
 
-    Selects, in order: (1) from the oldest up to the first valid retained segment, those below the log start
-    offset or beyond the time or size limit; (2) segments of epochs before the lineage, and abandoned copies;
-    (3) unfinished deletions, least recently attempted first, so that repeated failures starve nothing.
+    The plan lists them in this order:
 
-    Unlike in Kafka: overlapping offsets count once; unfinished copies do not count and are deleted only when
-    abandoned; segments below the log start offset reduce the remaining size; and segments beyond the leader's
-    log end are never deleted for their lineage, since they are the only copy when a leader restarts with an
-    empty disk.
+    1. Segments below the log start offset, or beyond the time or size limit. This scan goes from
+       the oldest segment up to the first valid one that is retained.
+    2. Segments whose epochs all precede the lineage, and then abandoned copies.
+    3. Unfinished deletions. The least recently attempted come first, so that a deletion that keeps
+       failing does not starve the others.
+
+    The rules differ from Kafka's in four ways:
+
+    - Offsets that several segments have count once toward the size.
+    - Unfinished copies do not count toward the size, and are deleted only when abandoned.
+    - Deleting a segment below the log start offset reduces the remaining size.
+    - A segment beyond the leader's log end is never deleted for being outside the lineage. It is
+      the only copy if the leader has restarted with an empty disk.
 
     Args:
         segments: everything listed for the partition, in any order.
@@ -86,6 +93,7 @@ class _Decision:
     ) -> None:
         self._lineage = build_filtered_leader_epoch_map(lineage)
         self._policy = policy
+        # A segment expires if its timestamp is at most this. A negative `retention_ms` is no limit.
         self._cut_off_ms = now_ms - policy.retention_ms if policy.retention_ms >= 0 else -1
         self._valid = {
             segment.segment_id
@@ -116,7 +124,8 @@ class _Decision:
     def expired(self, finished: _Segments) -> list[RetentionCandidate]:
         """Returns the segments to delete, from the oldest up to the first valid one that is retained.
 
-        Segments that have no epoch in the lineage are skipped.
+        Segments that have no epoch in the lineage are skipped. A retained segment that is not valid
+        does not end the scan.
         """
         chosen = []
         for segment in finished:
@@ -129,8 +138,12 @@ class _Decision:
         return chosen
 
     def _reason(self, segment: RemoteLogSegmentMetadata) -> RetentionReason | None:
-        """Returns why a segment is to be deleted, and counts it as chosen; None if it is retained."""
+        """Returns why a segment is to be deleted, or None if it is retained.
+
+        If the segment is to be deleted, this also updates the scan's offsets and excess bytes.
+        """
         valid = segment.segment_id in self._valid
+        # Offsets that an already chosen segment has too free no further bytes.
         freed_bytes = self.weights.between(self._chosen_until, segment.end_offset) if valid else 0
         if self._below_log_start(segment):
             self._choose(segment, freed_bytes)
@@ -140,7 +153,8 @@ class _Decision:
         if segment.age_mark_ms <= self._cut_off_ms:
             reason = RetentionReason.RETENTION_TIME
         elif 0 < self._excess_bytes >= freed_bytes:
-            # The log is too large, and is still at least at its limit without this segment.
+            # The excess is positive, and at least `freed_bytes`. So the log is too large, and
+            # deleting this segment does not take it below its size limit.
             reason = RetentionReason.RETENTION_SIZE
         else:
             return None
@@ -165,8 +179,9 @@ class _Weights:
     def __init__(self, ordered: _Segments) -> None:
         """Cuts the segments into pieces that do not overlap, and sums the sizes before each piece.
 
-        `ordered` must be sorted by start offset. A piece is its first and last offset, and its
-        segment.
+        `ordered` must be sorted by start offset. A piece is the part of a segment that no earlier
+        segment covers, given as (first offset, last offset, segment). `_sums[i]` is the size in
+        bytes of the first `i` pieces.
         """
         self._starts: list[int] = []
         self._pieces: list[tuple[int, int, RemoteLogSegmentMetadata]] = []
@@ -187,6 +202,7 @@ class _Weights:
 
     def _until(self, offset: int) -> int:
         """Returns the estimated bytes of all offsets up to and including `offset`."""
+        # `index` pieces start at or before the offset. The last of them may count only in part.
         index = bisect_right(self._starts, offset)
         if index == 0:
             return 0

@@ -118,16 +118,18 @@ def check_update(update: RemoteLogSegmentMetadataUpdate, source: RemoteLogSegmen
 def refuse_late_deletion(
     update: RemoteLogSegmentMetadataUpdate, before: RemoteLogSegmentState
 ) -> None:
-    """Refuses to start a segment's deletion for the reason that its partition is deleted.
+    """Keeps a delayed run of a finished partition deletion from deleting a new copy.
 
-    Call it only if the partition is not being deleted. Such an update then comes from a delayed run
-    of an earlier partition deletion, and would delete a new copy.
+    Call this only for a partition that is not being deleted. An update that starts a segment's
+    deletion with the reason `PARTITION_DELETED` must then come from such a delayed run. `before` is
+    the segment's current state.
 
     Raises:
-        PreconditionError: the update is of that kind (INVALID_PARTITION_TRANSITION).
+        PreconditionError: the update starts such a deletion (INVALID_PARTITION_TRANSITION).
     """
     deleting = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
-    if (update.reason, update.state) == (PARTITION_DELETED, deleting) and before is not deleting:
+    starts_deletion = update.state == deleting and before is not deleting
+    if starts_deletion and update.reason == PARTITION_DELETED:
         raise PreconditionError(
             f"{update.segment_id.topic_id_partition} is no longer being deleted; its segments are kept",
             reason=ErrorReason.INVALID_PARTITION_TRANSITION,

@@ -54,11 +54,14 @@ class CheckedClock:
             return own_ms, own_ms
         reference_ms, asked_s, answered_s = self._reference
         now_s = self._own.monotonic_s()
-        # The reference was read at an unknown moment between the request and the response.
+        # The reference was read at an unknown moment between the request and the response. So the
+        # reference clock is now somewhere between `low_ms` and `high_ms`.
         low_ms = reference_ms + round((now_s - answered_s) * 1000)
         high_ms = reference_ms + round((now_s - asked_s) * 1000)
         agree = low_ms - CLOCK_TOLERANCE_MS <= own_ms <= high_ms + CLOCK_TOLERANCE_MS
-        return own_ms, own_ms if agree else low_ms
+        if agree:
+            return own_ms, own_ms
+        return own_ms, low_ms
 
 
 def expiry_time_ms(clock: Clock) -> int:

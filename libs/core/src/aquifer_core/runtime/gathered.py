@@ -49,10 +49,11 @@ class RequestBatcher[Q, A]:
             ask: returns the results of a batch, in order; idempotent.
             most_at_once: maximum number of batches in progress at the same time, at least 1.
             most_together: maximum batch size, at least 1.
-            is_of_one: whether an error may be caused by a single request. If so, the batch is bisected to
-                isolate it; any other error fails the whole batch, as all do by default.
-            slot: a limit that the calls share with other work, in place of `most_at_once`. A batch stays open
-                while it waits for a slot, and `ask` runs inside the slot.
+            is_of_one: tells whether a single request may have caused an error. If so, the batch is
+                bisected to find that request. By default every error fails the whole batch.
+            slot: acquires a permit of a concurrency limit that is shared with other work, and that
+                replaces `most_at_once`. A batch accepts more requests while it waits for the
+                permit, and `ask` runs while the permit is held.
             gather_s: returns how long a batch that is not full waits for more requests.
         """
         self._ask = ask
@@ -61,7 +62,8 @@ class RequestBatcher[Q, A]:
         self._may_be_of_one_request = is_of_one
         self._slot = slot
         self._gather_s = gather_s
-        self._leaders = 0
+        self._leaders = 0  # The number of callers that are leading a batch.
+        # The size of recent groups. It halves with each batch, unless that batch's group is larger.
         self._recent_batch_size = 0
         self._waiting: deque[tuple[Q, _Turn]] = deque()
 
@@ -92,9 +94,10 @@ class RequestBatcher[Q, A]:
         try:
             return await turn
         except asyncio.CancelledError:
-            # A caller that was made leader just before its cancellation must pass that on. If the
-            # future was still pending, it is cancelled, and the queue skips it later.
-            if not turn.cancelled() and turn.exception() is None and turn.result() is _LEAD:
+            # A caller that was made leader just before its cancellation must hand the leadership
+            # over. A turn that was still pending is cancelled too, and the queue skips it later.
+            has_result = not turn.cancelled() and turn.exception() is None
+            if has_result and turn.result() is _LEAD:
                 self._hand_over()
             raise
 
@@ -116,7 +119,9 @@ class RequestBatcher[Q, A]:
             try:
                 return await self._send(question, group)
             finally:
-                # A cancellation puts the rest of the batch back, and all leaders may have left by then.
+                # If this caller is cancelled, `_send` returns its group to the queue. With no leader
+                # left, those requests would wait forever. So this caller briefly becomes a leader
+                # again, in order to hand the leadership to the first of them.
                 if not self._leaders:
                     self._leaders += 1
                     self._hand_over()
@@ -134,7 +139,8 @@ class RequestBatcher[Q, A]:
         try:
             await self._settle([(question, own), *group])
         except BaseException:
-            self._waiting.extendleft(entry for entry in reversed(group) if not entry[1].done())
+            unanswered = [(asked, turn) for asked, turn in group if not turn.done()]
+            self._waiting.extendleft(reversed(unanswered))
             if own.done():
                 own.exception()  # avoids asyncio's "never retrieved" warning
             raise
@@ -143,12 +149,15 @@ class RequestBatcher[Q, A]:
     async def _wait_for_more(self) -> None:
         """Yields to the event loop until the batch is full, or requests have stopped arriving.
 
-        It first sleeps for `gather_s`, if the batch is not full. The number of idle iterations that
-        it waits grows with the size of recent batches, from one after a lone request. The leader's
-        own request takes one place in the batch.
+        It first sleeps for `gather_s`, unless the batch is full. It then waits for `max_idle`
+        iterations of the event loop without a new request. That is one iteration after a lone
+        request, and more after large batches.
         """
-        if len(self._waiting) < self._max_batch_size - 1 and (gather_s := self._gather_s()):
-            await asyncio.sleep(gather_s)
+        full_group_size = self._max_batch_size - 1  # The leader's own request takes one place.
+        if len(self._waiting) < full_group_size:
+            gather_s = self._gather_s()
+            if gather_s:
+                await asyncio.sleep(gather_s)
         idle_left = max_idle = 1 + min(self._recent_batch_size, _MAX_IDLE_ITERATIONS)
         for _ in range(_MAX_ITERATIONS):
             waiting = len(self._waiting)
@@ -157,7 +166,7 @@ class RequestBatcher[Q, A]:
                 idle_left = max_idle
             else:
                 idle_left -= 1
-            if not idle_left or len(self._waiting) >= self._max_batch_size - 1:
+            if not idle_left or len(self._waiting) >= full_group_size:
                 return
 
     def _group(self) -> list[tuple[Q, _Turn]]:

@@ -69,6 +69,8 @@ class WeightedSemaphore:
     def __init__(self, capacity: float) -> None:
         self.capacity = capacity
         self.used = 0
+        # Key -> its waiting requests, each a weight and the callback that grants it. The first key
+        # is served next, except that `LOW_PRIORITY` is always served last.
         self._queues: dict[Hashable, deque[tuple[int, Callable[[], None]]]] = {}
 
     @property
@@ -79,7 +81,8 @@ class WeightedSemaphore:
     def try_acquire(self, weight: int = 1, key: Hashable = None) -> bool:
         """Acquire only if that needs no waiting."""
         queues = self._queues
-        # A request may overtake only the low-priority queue, and only if it is not low-priority too.
+        # A request must wait behind any queued request. The exception is an ordinary request when
+        # only low-priority requests are queued.
         is_behind = queues and (key is LOW_PRIORITY or self._next_key() is not LOW_PRIORITY)
         if is_behind or not self._fits(weight):
             return False
@@ -141,7 +144,8 @@ class WeightedSemaphore:
         """Grant queued requests while they fit."""
         while self._queues:
             key = self._next_key()
-            if not self._fits(self._queues[key][0][0]):
+            next_weight, _ = self._queues[key][0]
+            if not self._fits(next_weight):
                 return
             queue = self._queues.pop(key)
             weight, granted = queue.popleft()

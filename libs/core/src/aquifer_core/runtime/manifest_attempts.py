@@ -24,16 +24,18 @@ class ManifestAttempts:
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
-        """Wraps one attempt, and suppresses its error if the first attempt's manifest has been stored.
+        """Wraps one attempt, and suppresses its error if the change is in the bucket after all.
 
-        The error's metadata has the sequence that the attempt waited for, and the one stored so
-        far.
+        The error says which manifest the attempt waited for, and which one is stored. For example,
+        the first attempt waits in vain for manifest 7, and the second for manifest 8. If the second
+        error says that 7 is stored, it is suppressed, because manifest 7 has the change.
         """
         try:
             yield
         except UnavailableError as error:
             if WANTED_SEQUENCE not in error.metadata:
                 raise
+            # Only the first attempt's sequence is remembered.
             self._wanted = self._wanted or int(error.metadata[WANTED_SEQUENCE])
             if int(error.metadata[STORED_SEQUENCE]) < self._wanted:
                 raise

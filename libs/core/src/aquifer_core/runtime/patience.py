@@ -18,7 +18,8 @@ async def while_it_changes[T](look: Callable[[], Awaitable[T]]) -> T:
     now_s, polls = asyncio.get_running_loop().time, 0
     remaining, changed_s = await look(), now_s()
     while remaining and now_s() - changed_s < _PATIENCE_S:
-        await asyncio.sleep(_POLLS.delay_s(polls := polls + 1))
+        polls += 1
+        await asyncio.sleep(_POLLS.delay_s(polls))
         if (latest := await look()) != remaining:
             remaining, changed_s = latest, now_s()
     return remaining

@@ -25,15 +25,14 @@ class RecentWaits:
     def median_s(self) -> float:
         """Returns the median wait of the last 15 s, or that of the last 5 s if that is lower.
 
-        Returns 0 if there are fewer than three samples, none in the last 5 s, or only a short
-        burst: all of them in the last 7.5 s.
+        Returns 0 unless the waits have lasted for a while and still go on.
         """
         whole_window, last_third = self._since(WINDOW_S), self._since(WINDOW_S / 3)
-        if (
-            len(whole_window) < _MIN_SAMPLES
-            or not last_third
-            or len(self._since(WINDOW_S / 2)) == len(whole_window)
-        ):
+        if len(whole_window) < _MIN_SAMPLES or not last_third:
+            return 0.0
+        last_half = self._since(WINDOW_S / 2)
+        if len(last_half) == len(whole_window):
+            # All samples are from the last 7.5 s, so they may be only a short burst.
             return 0.0
         return min(statistics.median(whole_window), statistics.median(last_third))
 

@@ -24,8 +24,11 @@ def as_duration(value_ms: int | None) -> str:
     seconds = value_ms / 1000
     if seconds < 60:
         return f"{seconds:.1f}s"
-    whole_s = int(seconds)
-    for unit_s, unit, subunit_s, subunit in ((86400, "d", 3600, "h"), (3600, "h", 60, "m")):
-        if whole_s >= unit_s:
-            return f"{whole_s // unit_s}{unit}{whole_s % unit_s // subunit_s}{subunit}"
-    return f"{whole_s // 60}m{whole_s % 60}s"
+    total_minutes, whole_seconds = divmod(int(seconds), 60)
+    total_hours, minutes = divmod(total_minutes, 60)
+    days, hours = divmod(total_hours, 24)
+    if days:
+        return f"{days}d{hours}h"
+    if hours:
+        return f"{hours}h{minutes}m"
+    return f"{minutes}m{whole_seconds}s"

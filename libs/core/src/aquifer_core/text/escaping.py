@@ -37,6 +37,7 @@ def shell_word(text: str) -> str:
     if text.isprintable():
         return shlex.quote(text)
     data = text.encode(errors="surrogateescape")
+    # Printable ASCII stays as it is, except for the characters that the shell would interpret.
     plain = set(range(0x20, 0x7F)) - set(b"\\'!")
     return "$'" + "".join(chr(byte) if byte in plain else f"\\x{byte:02x}" for byte in data) + "'"
 

@@ -40,13 +40,8 @@ def parse_login_module(text: str, *, lenient: bool = False) -> LoginModule:
     """
     tokens = _tokens(text, lenient=lenient)
     if lenient:
-        # The first option is normally token 2, after the module's name and its flag. If it comes
-        # earlier, supply the flag, and an empty name if that is missing too.
-        first_option = tokens.index("=") - 1 if "=" in tokens else 2
-        if first_option in (0, 1):
-            tokens[:first_option] = [tokens[0] if first_option else '""', "required"]
-        if ";" not in tokens:
-            tokens.append(";")
+        _add_omitted_tokens(tokens)
+    # The tokens are the module's class name, a flag such as `required`, the options, and `;`.
     if len(tokens) < 2 or _unquote(tokens[1]).lower() not in _FLAGS:
         raise ValueError("it must start with the class of a login module, followed by `required`")
     if tokens[-1] != ";" or tokens.count(";") > 1:
@@ -70,6 +65,18 @@ def format_login_module(name: str, options: Mapping[str, str]) -> str:
     return f"{name} required{''.join(pairs)};"
 
 
+def _add_omitted_tokens(tokens: list[str]) -> None:
+    """Adds the module's name, its flag and the final semicolon to the tokens, if they are missing."""
+    if "=" in tokens:
+        tokens_before_options = tokens.index("=") - 1
+        if tokens_before_options == 0:
+            tokens[:0] = ['""', "required"]  # The module gets an empty name.
+        elif tokens_before_options == 1:
+            tokens.insert(1, "required")
+    if ";" not in tokens:
+        tokens.append(";")
+
+
 def _tokens(text: str, *, lenient: bool) -> list[str]:
     """Splits a value into words, quoted strings, `=` and `;`, dropping spaces and comments.
 
@@ -78,7 +85,10 @@ def _tokens(text: str, *, lenient: bool) -> list[str]:
     tokens: list[str] = []
     position = 0
     while position < len(text):
-        if lenient and tokens[-1:] == ["="] and (bare := _BARE_VALUE.match(text, position)):
+        may_be_bare_value = lenient and tokens[-1:] == ["="]
+        bare = _BARE_VALUE.match(text, position) if may_be_bare_value else None
+        if bare:
+            # Backslashes are doubled, so that `_unquote` returns the value as it was written.
             tokens.append(f'"{bare[0]}"'.replace("\\", "\\\\"))
             position = bare.end()
             continue
@@ -87,7 +97,7 @@ def _tokens(text: str, *, lenient: bool) -> list[str]:
             raise ValueError(
                 f"character {position + 1} is unexpected; put each value in straight double quotes"
             )
-        if match[1]:
+        if match[1]:  # Spaces and comments leave this group empty.
             tokens.append(match[1])
         position = match.end()
     return tokens

@@ -46,18 +46,24 @@ def compile_pattern(pattern: str) -> Any:
 
 
 def alternatives(pattern: str) -> Iterator[Alternative]:
-    """Yields the alternatives of a valid pattern, which its `|` outside parentheses separate.
+    """Splits a valid pattern at each `|` outside parentheses, and describes each alternative.
 
-    Parentheses around the whole pattern are removed first, if it has no others.
+    For example, `orders|logs-.*` gives the plain name `orders`, and then an alternative that is
+    more than a name. Parentheses around the whole pattern are removed first, if it has no others.
     """
     if group := _GROUP.fullmatch(pattern):
         pattern = group[1]
     depth, text = 0, ""
     # The added bar ends the last alternative.
     for token in (*_TOKEN.findall(pattern), "|"):
-        depth += (token == "(") - (token == ")")
+        if token == "(":
+            depth += 1
+        elif token == ")":
+            depth -= 1
         if token != "|" or depth:
             text += token
         elif literal := _LITERAL.match(text):
-            yield Alternative(literal[1].replace("\\", ""), text[literal.end() :] in ("", "$"))
+            # The alternative is complete. `_LITERAL` always matches its leading plain text.
+            start, rest = literal[1].replace("\\", ""), text[literal.end() :]
+            yield Alternative(start, is_name=rest in ("", "$"))
             text = ""

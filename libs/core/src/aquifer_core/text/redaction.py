@@ -26,11 +26,13 @@ def without_url_passwords(text: str) -> str:
 
 
 def quotable(value: str) -> str:
-    """Returns what an error may show of the value of a setting that is not meant to be secret.
+    """Returns a setting's value in a form that is safe to quote in an error.
 
-    It hides the password of a URL, a key or token that was given in place of its file's path, and a
-    secret setting that was joined to the same line by mistake. A long value is cut.
+    The setting is not meant to be secret, but a mistake may have put a secret into it. Three kinds
+    of secret are hidden: a key or token in place of its file's path, a secret setting that was
+    joined to the same line, and the password in a URL or address. A long value is cut.
     """
+    # More text is searched than is quoted, because a secret may extend past the final cut.
     text = value[: 2 * QUOTED_SETTING.most]
     if _KEY_OR_TOKEN.fullmatch(text.strip()):
         return HIDDEN

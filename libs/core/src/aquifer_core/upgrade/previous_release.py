@@ -56,11 +56,15 @@ def level_of_caller(user_agent: str) -> int | None:
 def with_level(features: Collection[str], level: int) -> tuple[str, ...]:
     """Returns a broker's features as they are sent and stored, with its cluster level among them.
 
-    The level is a feature, because the previous release's metadata service would drop a new field.
-    The features that the previous release looks for are added too, and by themselves mean `LEVEL`.
+    The level is sent as a feature such as `level=2`, because the previous release's metadata
+    service would drop a new field.
+
+    The features that the previous release looks for are added too. Without a `level=` feature they
+    mean `LEVEL`, which is that release's level. A broker below `LEVEL` gets no additions.
     """
     if level < LEVEL:
         return tuple(features)
+    # One of the added features is stated only by a broker that can convert topics.
     verified = [_VERIFIED_CONVERSION] if _CONVERSION in features else []
     stated = [f"{_LEVEL_PREFIX}{level:d}"] if level > LEVEL else []
     return (*features, *_BROKER_FEATURES, *verified, *stated)
@@ -77,7 +81,8 @@ def split_level(sent: Iterable[str]) -> tuple[tuple[str, ...], int]:
     own, level = [], int(LEVEL)
     for name in features:
         number = name.removeprefix(_LEVEL_PREFIX)
-        if number != name and number.isascii() and number.isdecimal():
+        has_level_prefix = number != name
+        if has_level_prefix and number.isascii() and number.isdecimal():
             level = int(number)
         elif name not in _BROKER_FEATURES and name != _VERIFIED_CONVERSION:
             own.append(name)

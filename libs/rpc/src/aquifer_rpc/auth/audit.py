@@ -47,10 +47,11 @@ _suppressed: Final[Counter[tuple[str, bool]]] = Counter()
 def audit(*, principal: str, action: str, allowed: bool, **fields: Any) -> None:
     """Writes an audit event. Without a trace, the request id serves as the trace id.
 
-    Two kinds of event are rate limited per principal, so that they cannot fill the disk: refusals,
-    and allowed calls that repeat a recent one and have no confirmed `changes`. Other allowed calls
-    are always written, because a flood must not hide a deletion. The next event of the same
-    principal and outcome counts the dropped ones in `suppressed`.
+    Refusals and repeated calls are rate limited for each principal, so that they cannot fill the
+    disk. A call with a confirmed change in `fields["changes"]` is always written, because a flood
+    must not hide a deletion. So is an allowed call that does not repeat a recent one.
+
+    The next event of the same principal and outcome counts the dropped events in `suppressed`.
     """
     key = (principal, allowed)
     if key not in _budgets and len(_budgets) >= _MAX_BUDGETS:
@@ -58,14 +59,18 @@ def audit(*, principal: str, action: str, allowed: bool, **fields: Any) -> None:
         key = ("", allowed)
     has_confirmed_change = any("unconfirmed" not in change for change in fields.get("changes", ()))
     text = "" if has_confirmed_change else ascii(fields)
-    # `_occurrences` gives 0 for a new event, and more for the repeat of a recent one.
-    is_rate_limited = not allowed or (
-        not has_confirmed_change and next(_occurrences(hash((principal, action, text))))
-    )
+    if not allowed:
+        is_rate_limited = True
+    elif has_confirmed_change:
+        is_rate_limited = False
+    else:
+        recent_equal_events = next(_occurrences(hash((principal, action, text))))
+        is_rate_limited = recent_equal_events > 0
     if is_rate_limited:
-        if _budgets[key].delay_s():
+        if _budgets[key].delay_s():  # The token bucket is empty.
             _suppressed[key] += 1
             return
+        # A long event costs more tokens.
         _budgets[key].take(1 + min(len(text), LOG_COLLECTION.most) // _EVENT_CHARACTERS)
     if suppressed := _suppressed.pop(key, 0):
         fields["suppressed"] = suppressed

@@ -74,15 +74,17 @@ class CallAccess:
         self, authorizer: Authorizer, method: str, context: grpc.aio.ServicerContext[Any, Any]
     ) -> None:
         self.rule = RULES.get(method, DENIED)
+        # The server sets the request and what the call has changed, and `finish` audits them.
         self.request: Any = None
         self.changes: list[Change] = []
         self._authorizer = authorizer
         self._method = method
         self._context = context
         self._peer = context.peer()
+        # The identities with which the call was last checked. A reload makes `check` run again.
         self._checked: Identities | None = None
         self._principal: Principal | None = None
-        self._name = "anonymous"
+        self._name = "anonymous"  # The caller's name in audit events.
         self._refused = False
 
     def check(self) -> None:
@@ -137,8 +139,11 @@ class CallAccess:
         """Audits the outcome of a call that was served: in one event, or in several for many changes."""
         if self.rule.audited and not self._refused:
             target = describe_target(self.request) if isinstance(self.request, Message) else {}
-            for fields in [{"changes": changes} for changes in per_event(self.changes)] or [{}]:
-                self._audit(allowed=True, code=code, target=target, **fields)
+            change_groups = list(per_event(self.changes))
+            if not change_groups:
+                self._audit(allowed=True, code=code, target=target)
+            for changes in change_groups:
+                self._audit(allowed=True, code=code, target=target, changes=changes)
 
     def _authenticate(self, identities: Identities) -> Principal:
         """Returns the principal of the call's bearer token or, without that header, of its certificate.

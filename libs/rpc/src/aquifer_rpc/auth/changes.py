@@ -40,7 +40,8 @@ def per_event(changes: Iterable[Change]) -> Iterator[list[Change]]:
     size = 0
     for change in changes:
         group.append(change)
-        if (size := size + len(repr(change))) > _EVENT_CHARACTERS:
+        size += len(repr(change))
+        if size > _EVENT_CHARACTERS:
             yield group
             group, size = [], 0
     if group:

@@ -15,7 +15,9 @@ variable for every program.
 
 
 def require_private_network(key: str, problem: str, remedy: str) -> None:
-    """Refuses a setting that is safe only on a private network, unless the operator has stated that the network is one.
+    """Refuses a setting that is safe only on a private network, unless the network is private.
+
+    The operator states that it is private by setting `AQUIFER_PRIVATE_NETWORK=true`.
 
     Args:
         key: The setting.

@@ -82,8 +82,9 @@ class Attempts:
         order = self._endpoints.order(self._options.affinity)
         endpoint = order[0]
         if self._tried:
-            # A retry takes the least tried endpoint, but avoids those that would leave the call
-            # hanging (`holds_calls`). A replica that refuses connections at least costs no time.
+            # A retry takes the least tried endpoint. Endpoints at which the call would probably
+            # hang until its deadline (`holds_calls`) come last, even behind one that refuses
+            # connections, because a refusal costs no time.
             endpoint = min(order, key=lambda each: (each.holds_calls, self._tried.count(each)))
         self._tried.append(endpoint)
         self._attempt_started_s = time.monotonic()
@@ -103,13 +104,16 @@ class Attempts:
         There is no backoff if the replica was unreachable and another has not been tried yet.
         """
         decoded = self.decode(endpoint, error)
+        # `pause_s` is None if the call must not be retried.
         pause_s = self._policy.pause_s(decoded, self._attempt) if self._options.retry else None
         remaining_s = self._remaining_s()
         has_untried = any(other not in self._tried for other in self._endpoints)
-        if pause_s is not None and has_untried and decoded.reason is ErrorReason.PEER_UNAVAILABLE:
-            pause_s = 0.0
-        if pause_s is None or (remaining_s is not None and pause_s >= remaining_s):
+        if pause_s is None:
             raise decoded from error
+        if has_untried and decoded.reason is ErrorReason.PEER_UNAVAILABLE:
+            pause_s = 0.0
+        if remaining_s is not None and pause_s >= remaining_s:
+            raise decoded from error  # The deadline would pass during the pause.
         self._record.retrying(decoded, self._attempt, pause_s)
         await asyncio.sleep(pause_s)
 
@@ -129,28 +133,33 @@ class Attempts:
             decoded = from_rpc_error(error)
             self._report_to_monitor(endpoint, decoded)
         else:
+            # The RPC was cancelled, or its channel is closed. `from_cancellation` gives a domain
+            # error, unless the calling task itself is being cancelled.
             cancellation = from_cancellation(error)
             if not isinstance(cancellation, AquiferError):
                 raise cancellation
             decoded = cancellation
             if endpoint.holds_calls:
-                # The monitor cancels calls to a silent or troubled replica, so name that cause.
+                # The monitor cancels calls that would hang at this replica. The message says why.
                 decoded = type(cancellation)(
                     f"gave up on {endpoint.target}: {endpoint.cause}", reason=cancellation.reason
                 )
+        # The process must learn if the server has refused its cluster identity or database position.
         self._membership.failed(decoded)
         return decoded
 
     def _report_to_monitor(self, endpoint: Endpoint, error: AquiferError) -> None:
-        """Lowers the endpoint's health if the error shows it unreachable, not ready or slow."""
+        """Lowers the endpoint's health if the error says that it is unreachable, not ready or slow."""
         waited_s = time.monotonic() - self._attempt_started_s
         if error.reason in (ErrorReason.PEER_UNAVAILABLE, ErrorReason.NOT_READY):
             has_responded = error.reason is ErrorReason.NOT_READY
             health = Health.NOT_SERVING if has_responded else Health.REFUSING
             self._monitor.failed(endpoint, health, error.message)
             if self._endpoints.may_be_starting:
+                # No call has succeeded on this new channel yet, so the trace may excuse the error.
                 self._record.awaiting_start(error)
         elif isinstance(error, DeadlineExceededError) and waited_s >= _MIN_BLAMED_S:
+            # A shorter attempt is not blamed on the replica, since its deadline was too close.
             self._monitor.failed(endpoint, Health.DOUBTFUL, error.message)
 
     def _remaining_s(self) -> float | None:

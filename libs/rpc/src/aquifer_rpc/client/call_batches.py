@@ -53,12 +53,14 @@ class CallBatches[W: Message, R]:
                 would otherwise finish no call in time.
         """
         self._slow_s = slow_s
+        # The current limit on the writes in one batch, which `_call` adjusts after each call.
         self._max_writes = BATCHED_WRITES.most // 4
         self.waits: Final = RecentWaits()
         self._send = send
         self._waiting: deque[_Waiting[W, R]] = deque()
         self._calls: set[asyncio.Task[None]] = set()
         self._last_started_s = 0.0
+        # The timer that starts the next call, while that call is delayed behind a running one.
         self._timer: asyncio.TimerHandle | None = None
 
     def submit(self, write: W) -> asyncio.Future[R]:
@@ -85,7 +87,8 @@ class CallBatches[W: Message, R]:
         if not self._waiting or len(self._calls) >= _MAX_CALLS:
             return
         loop, now_s = asyncio.get_running_loop(), time.monotonic()
-        if self._calls and (left_s := self._last_started_s + _OVERLAP_S - now_s) > 0:
+        left_s = self._last_started_s + _OVERLAP_S - now_s
+        if self._calls and left_s > 0:
             self._timer = loop.call_later(max(left_s, _MIN_TIMER_S), self._start_if_due)
             return
         self._last_started_s = now_s
@@ -105,7 +108,7 @@ class CallBatches[W: Message, R]:
         batch was sent in time.
         """
         batch = self._take()
-        self._start_if_due()
+        self._start_if_due()  # The writes that did not fit into this batch need another call.
         if not batch:
             return
         sent_s = time.monotonic()
@@ -136,7 +139,8 @@ class CallBatches[W: Message, R]:
         batch: list[_Waiting[W, R]] = []
         size_bytes, earliest_arrival_s = 0, time.monotonic() - MAX_WAIT_S
         while self._waiting and len(batch) < self._max_writes and size_bytes < _MAX_BYTES:
-            if (queued := self._waiting.popleft()).result.done():
+            queued = self._waiting.popleft()
+            if queued.result.done():  # The caller has cancelled it.
                 continue
             if queued.arrived_s < earliest_arrival_s:
                 queued.result.set_exception(waited_too_long(MAX_WAIT_S))

@@ -48,8 +48,8 @@ class CallRecord:
     def __exit__(self, _type: object, exc: BaseException | None, _traceback: object) -> None:
         """Records the call's duration and ends its span.
 
-        The span is marked as failed unless the call succeeded, was cancelled, or raised the error
-        that `awaiting_start` has excused.
+        The span is marked as failed unless the call succeeded, was cancelled, or raised
+        `_expected_error`, which only means that the service has not started yet.
         """
         code = _code(exc)
         _DURATION.record(
@@ -75,8 +75,8 @@ class CallRecord:
     def awaiting_start(self, error: AquiferError) -> None:
         """Notes that `error` only means that the service has not started yet.
 
-        For a routine call, whose span is exported only if it fails, the error does not count as a
-        failure, because the call will be repeated.
+        This matters only for a routine call, such as a heartbeat, whose span is exported only if it
+        fails. Such a call will be repeated, so the error does not mark its span as failed.
         """
         if is_routine(self._span):
             self._expected_error = error

@@ -167,9 +167,9 @@ class Method:
             raise TypeError(f"{self.name}: a bidirectional stream needs `call_on_stream`")
         if self.request_streaming:
             return self.upload(request, timeout, None)
-        return (self.stream if self.response_streaming else self.unary)(
-            request, timeout, True, None
-        )
+        if self.response_streaming:
+            return self.stream(request, timeout, retry=True, affinity=None)
+        return self.unary(request, timeout, retry=True, affinity=None)
 
     async def unary(
         self, request: Any, deadline_s: float | None, retry: bool, affinity: bytes | None
@@ -188,6 +188,7 @@ class Method:
                             trailers.get(POSITION_HEADER, ""), trailers.get(IDENTITY_HEADER, "")
                         )
                 except CALL_FAILURES as error:
+                    # This waits out the backoff, or raises if the call cannot be retried.
                     await attempts.failed(endpoint, error)
                 else:
                     attempts.succeeded(endpoint)
@@ -215,6 +216,7 @@ class Method:
                         yield message
                 except CALL_FAILURES as error:
                     if has_received:
+                        # This raises, because a retry would yield the same messages again.
                         attempts.give_up(endpoint, error)
                     await attempts.failed(endpoint, error)
                 else:
@@ -263,12 +265,18 @@ class Method:
         """
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, False, None, record)
-            endpoint, call = self._take_idle_stream() or ((await attempts.next())[0], None)
+            idle_stream = self._take_idle_stream()
+            if idle_stream is not None:
+                endpoint, call = idle_stream
+            else:
+                endpoint, _ = await attempts.next()
+                call = None
             try:
                 async with asyncio.timeout(deadline_s):
                     if call is None:
                         call = self._start(endpoint, record, None)
-                    # If the stream has ended, the read raises its status.
+                    # This sends the request. A failure is ignored, because it means that the stream
+                    # has ended, and the read then raises the stream's status.
                     await is_written(call, request)
                     if (answer := await call.read()) is grpc.aio.EOF:
                         return None
@@ -277,6 +285,7 @@ class Method:
                     f"{endpoint.target} has not responded within {deadline_s:g} s"
                 ) from None
             except CALL_FAILURES as error:
+                # After a failed send, grpc.aio replaces the server's status with a synthetic one.
                 if isinstance(error, grpc.aio.AioRpcError) and is_synthetic(
                     error.code(), error.details() or ""
                 ):
@@ -319,8 +328,9 @@ class Method:
         """
         if self.monitor.resolver.is_closed:  # gRPC must not bind a method on a closed channel
             raise grpc.aio.UsageError("Channel is closed.")
+        # `bound` is (channel, gRPC callable). The callable is created again if the monitor has
+        # replaced the endpoint's channel.
         bound = self.bound.get(endpoint)
-        # The monitor may have replaced the endpoint's channel since the callable was created.
         if bound is None or bound[0] is not endpoint.channel:
             bound = self.bound[endpoint] = endpoint.channel, self.bind(endpoint.channel)
         _, grpc_callable = bound

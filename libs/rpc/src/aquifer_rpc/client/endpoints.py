@@ -167,7 +167,8 @@ class Endpoints:
         best_count = sum(self._rank(endpoint) == self._rank(ranked[0]) for endpoint in ranked)
         self._turn += 1
         first = self._turn % best_count
-        return [*ranked[first:best_count], *ranked[:first], *ranked[best_count:]]
+        best, others = ranked[:best_count], ranked[best_count:]
+        return [*best[first:], *best[:first], *others]
 
     def heard(self, endpoint: Endpoint) -> None:
         """Notes a response to a call. The endpoint's health stays, because only a probe improves it."""

@@ -70,10 +70,12 @@ class Monitor:
         self._peers = peers
         self._reconnect = reconnect
         self._patience_s = patience_s
-        self._service = ""
+        self._service = ""  # Such as "storage". It is learnt from the first call's method name.
         self._tasks = TaskOwner(lambda error: logger.error("probe_crashed", exc_info=error))
+        # The endpoints that this monitor has reported to `peers` as unreachable.
         self._unreachable: set[Endpoint] = set()
         self._timer: asyncio.TimerHandle | None = None
+        # Until this monotonic time, calls wait for the first probes. It is None before any call.
         self._first_probes_until_s: float | None = None
 
     def calling(self, method: str) -> None:
@@ -92,18 +94,20 @@ class Monitor:
         at most half of `remaining_s`.
         """
         await self.resolver.refresh(remaining_s)
-        if self._first_probes_until_s is None:
+        if self._first_probes_until_s is None:  # This is the channel's first call.
             self._first_probes_until_s = -inf  # By default, no call waits for probes.
             if len(self._endpoints) > 1 and not self.resolver.is_closed:
                 self._first_probes_until_s = time.monotonic() + self._patience_s
                 # An empty context keeps the probes out of this call's trace.
                 contextvars.Context().run(self._examine_due)
-        if (wait_s := self._first_probes_until_s - time.monotonic()) > 0:
-            unprobed = (endpoint for endpoint in self._endpoints if endpoint.probed_s == -inf)
-            if first_probes := [
-                endpoint.examination for endpoint in unprobed if endpoint.examination
-            ]:
-                await asyncio.wait(first_probes, timeout=min(wait_s, (remaining_s or inf) / 2))
+        wait_s = self._first_probes_until_s - time.monotonic()
+        if wait_s <= 0:
+            return
+        never_probed = (endpoint for endpoint in self._endpoints if endpoint.probed_s == -inf)
+        # An endpoint's `examination` is the task that is probing it.
+        first_probes = [endpoint.examination for endpoint in never_probed if endpoint.examination]
+        if first_probes:
+            await asyncio.wait(first_probes, timeout=min(wait_s, (remaining_s or inf) / 2))
 
     def failed(self, endpoint: Endpoint, health: Health, cause: str) -> None:
         """Avoids an endpoint because of a call's failure, until a probe succeeds."""
@@ -155,8 +159,9 @@ class Monitor:
     async def _examine(self, endpoint: Endpoint) -> None:
         """Probes an endpoint and records its health. Tries a new connection if the probe is unanswered.
 
-        An endpoint that seems silent but then answers gets twice the patience in later probes,
-        through its `slowness`. The extra patience ends `_SLOW_FOR_S` after the last late answer.
+        `endpoint.slowness` multiplies the patience. It doubles each time that the endpoint is judged
+        silent but then answers. It returns to 1 when `_SLOW_FOR_S` have passed since the last late
+        answer, whose time is `endpoint.slow_s`.
         """
         begun_s = time.monotonic()
         if begun_s - endpoint.slow_s > _SLOW_FOR_S:
@@ -173,6 +178,7 @@ class Monitor:
             if not probe_task.done():
                 self._record(endpoint, Probed(Health.SILENT, f"no answer for {patience_s:g} s"))
                 await self._try_new_connection(endpoint, probe_task, patience_s)
+                # Every health better than REFUSING means that the replica has answered.
                 was_only_slow = not was_silent and endpoint.health < Health.REFUSING
                 if was_only_slow:
                     # Otherwise the calls to a busy host, or through a proxy that has buffered an
@@ -181,7 +187,8 @@ class Monitor:
             else:
                 self._record(endpoint, probe_task.result())
                 if not probe_task.result().is_answer and is_name(endpoint.target):
-                    # gRPC would wait up to two minutes before it looks the name up again.
+                    # The DNS name may have a new address. A new connection looks it up at once,
+                    # whereas gRPC would wait up to two minutes on the old one.
                     await self._try_new_connection(endpoint, probe_task, patience_s)
             has_answered_late = (
                 endpoint.health < Health.REFUSING and time.monotonic() - begun_s > self._patience_s
@@ -203,56 +210,62 @@ class Monitor:
     ) -> None:
         """Waits for a probe until the patience runs out, and beyond that while the endpoint seems alive.
 
-        The endpoint seems alive while it responds to other calls or bytes move on its connection.
-        In that case a further probe is sent at every second tick, because a server that hears
-        nothing sends a ping, which would time out behind the server's own data.
+        The endpoint seems alive while it responds to other calls, or while bytes move on its TCP
+        connection. The wait is counted in ticks of `_TICK_S`, of which the caller has spent one.
 
-        The caller has already waited for one tick. An endpoint that `was_silent` gets no more
-        patience, and its bytes are not watched.
+        An endpoint that `was_silent` in its last probe gets no more patience, and its connection's
+        bytes are not watched.
         """
         traffic, repeated_probes = Traffic(endpoint.target), []
         patience_left_s = 0.0 if was_silent else patience_s - _TICK_S
+        # `traffic` must first find the sockets whose byte counters it is to watch.
         connection_search = None if was_silent else self._tasks.start(traffic.find())
         try:
             for tick in count():
                 is_heard = endpoint.heard_s > time.monotonic() - patience_s
                 is_alive = traffic.is_moving(patience_s) or is_heard
-                if probe_task.done() or not (is_alive or patience_left_s > 0):
+                has_patience = patience_left_s > 0
+                if probe_task.done() or not (is_alive or has_patience):
                     return
                 if is_alive and tick % 2:
+                    # A server that hears nothing sends a keepalive ping, which would time out behind
+                    # the server's own data. A further probe at every second tick prevents the ping.
                     repeated_probes.append(self._probe(endpoint, endpoint.channel))
-                await _wait(
-                    min(patience_left_s, _TICK_S) if patience_left_s > 0 else _TICK_S, probe_task
-                )
+                step_s = min(patience_left_s, _TICK_S) if has_patience else _TICK_S
+                await _wait(step_s, probe_task)
                 patience_left_s -= _TICK_S
         finally:
             if connection_search is not None:
                 connection_search.cancel()
-            if not probe_task.done():  # gRPC's servers answer some cancellations with a ping.
+            # If the probe has ended, the repeats are left to end by themselves, because gRPC's
+            # servers answer some cancellations with a ping.
+            if not probe_task.done():
                 for repeat in repeated_probes:
                     repeat.cancel()
 
     async def _try_new_connection(
         self, endpoint: Endpoint, old_probe: asyncio.Task[Probed], patience_s: float
     ) -> None:
-        """Probes the endpoint on a new connection, and switches to that if only it gets an answer.
+        """Probes the endpoint on a new connection, and replaces the old connection if it is dead.
 
-        That happens when a firewall has forgotten the old connection, for example. `old_probe` is
-        the unanswered probe on the old connection. A switch cancels the calls in flight. If the old
-        probe has ended with an error and calls are in flight, the old connection is kept.
+        `old_probe` is the unanswered probe on the old connection. That connection counts as dead if
+        only the new probe gets an answer, as happens when a firewall has forgotten the connection.
+
+        Replacing a connection cancels its calls in flight. If `old_probe` has failed rather than
+        hung, the connection is replaced only while it has no calls in flight.
         """
         spare = self._reconnect(endpoint.target, endpoint.authority)
         new_probe = self._probe(endpoint, spare)
         try:
-            await _wait(
-                2 * patience_s, *(task for task in (old_probe, new_probe) if not task.done())
-            )
+            pending_probes = [task for task in (old_probe, new_probe) if not task.done()]
+            await _wait(2 * patience_s, *pending_probes)
             # A server that was only blocked answers both probes, in either order.
             await _wait(patience_s / 2, old_probe)
             if _is_answered(old_probe):
                 self._record(endpoint, old_probe.result())
             elif _is_answered(new_probe) and not (old_probe.done() and endpoint.in_flight):
                 logger.info("connection_replaced", address=endpoint.target)
+                # After the swap, `finally` closes the old connection.
                 endpoint.channel, spare = spare, endpoint.channel
                 endpoint.abandon_calls()
                 self._record(endpoint, new_probe.result())
@@ -271,6 +284,8 @@ class Monitor:
         if probed.zone is not None:
             endpoint.zone = probed.zone
         if probed.cause == SLOW_WRITES:
+            # The replica's only trouble is an overdue write to the store. `_shares_stall` compares
+            # this time among the replicas.
             endpoint.stalled_s = time.monotonic()
         if probed.health is Health.WORKING:
             self._endpoints.mark_up(endpoint)
@@ -293,14 +308,18 @@ class Monitor:
         has_usable_replica = self._endpoints.best_health <= Health.DOUBTFUL
         if has_usable_replica:
             for endpoint in self.resolver.in_use():
+                # `holds_calls` means silent or troubled. If the object store is slow for other
+                # replicas too (`_shares_stall`), the calls would be no faster there.
                 if endpoint.holds_calls and not self._shares_stall(endpoint):
                     endpoint.abandon_calls()
+        # An address that has left its DNS name is not reported as unreachable any more.
         for retired in self._unreachable.difference(self._endpoints):
             self._unreachable.remove(retired)
             self._peers.forget(retired)
-        if all(
+        is_service_unusable = all(
             each in self._unreachable or each.health is Health.TROUBLED for each in self._endpoints
-        ):
+        )
+        if is_service_unusable:
             self._peers.lost_all(self, self._service)
         else:
             self._peers.forget(self)
@@ -316,14 +335,19 @@ class Monitor:
 
 
 def _is_probe_due(endpoint: Endpoint, now_s: float, has_others: bool) -> bool:
-    """Whether it is time to probe the endpoint again. `has_others` says that it is not the only one."""
-    since_probe_s, oldest_call_age_s = now_s - endpoint.probed_s, now_s - endpoint.awaited_since_s
-    if endpoint.is_avoided:
+    """Whether it is time to probe the endpoint again.
+
+    `has_others` says that the channel has other endpoints. A sole endpoint that has not failed is
+    probed only while a call to it has been open for long.
+    """
+    since_probe_s = now_s - endpoint.probed_s
+    oldest_call_age_s = now_s - endpoint.awaited_since_s  # Minus infinity without a call in flight.
+    if endpoint.is_avoided:  # It has failed, and is not yet known to work again.
         return since_probe_s >= _URGENT_INTERVAL_S
     if has_others:
-        return since_probe_s >= (
-            _URGENT_INTERVAL_S if oldest_call_age_s >= _TICK_S else _CALM_INTERVAL_S
-        )
+        keeps_call_waiting = oldest_call_age_s >= _TICK_S
+        interval_s = _URGENT_INTERVAL_S if keeps_call_waiting else _CALM_INTERVAL_S
+        return since_probe_s >= interval_s
     return min(since_probe_s, oldest_call_age_s) >= _SOLE_INTERVAL_S
 
 

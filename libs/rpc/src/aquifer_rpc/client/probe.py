@@ -51,6 +51,7 @@ async def probe(
                     return Probed(Health.WORKING)
                 if may_be_starting:
                     record.awaiting_start(decoded)
+                # The error passes through `record`, for the trace, to the handlers below.
                 raise decoded from error
     except DeadlineExceededError as error:
         return Probed(Health.SILENT, error.message)

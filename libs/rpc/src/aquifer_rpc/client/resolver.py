@@ -66,11 +66,14 @@ class Resolver:
         """
         self._settings = settings
         self._open = open_channel
+        # Configured target -> its endpoints. A DNS name gets one for each address after a lookup.
         self._by_target = {target: [self._endpoint(target, authority)] for target in targets}
+        # The targets to look up. Without `round_robin`, gRPC resolves every name by itself.
         self._names = [name for name in map(_parse, targets) if name and settings.round_robin]
         self._retired: list[Endpoint] = []
         self._lookup: asyncio.Task[None] | None = None
-        self._lookup_started_s = self._wait_until_s = float("-inf")
+        self._lookup_started_s = float("-inf")
+        self._wait_until_s = float("-inf")  # Until this time, calls wait for a running lookup.
         self.is_closed = False
         self.endpoints = Endpoints(self._current(), down_s=settings.down_s, zone=zone)
 
@@ -83,12 +86,15 @@ class Resolver:
 
         Lookups are more frequent while an endpoint is avoided after a failure.
         """
-        if not self._names or self.is_closed or (self._lookup and not self._lookup.done()):
+        if not self._names or self.is_closed:
+            return
+        if self._lookup and not self._lookup.done():
             return
         now_s, interval_s = time.monotonic(), self._settings.dns_refresh_s
         age_s = now_s - self._lookup_started_s
         has_failed = any(endpoint.is_avoided for endpoint in self.endpoints)
-        if age_s < (min(interval_s, _RETRY_S) if has_failed else interval_s):
+        due_after_s = min(interval_s, _RETRY_S) if has_failed else interval_s
+        if age_s < due_after_s:
             return
         # Calls wait for the lookup only if the addresses are stale and the last lookup worked. A
         # name server that is silent must not hold up the calls to known addresses.
@@ -148,15 +154,19 @@ class Resolver:
             return
         is_first_lookup = not name.addresses and not name.is_failing
         previous, name.addresses, name.is_failing = name.addresses, addresses, False
-        if addresses == previous or (is_first_lookup and len(addresses) == 1):
+        if addresses == previous:
             return
+        if is_first_lookup and len(addresses) == 1:
+            return  # The endpoint for the name itself already leads there.
         old_endpoints = {endpoint.target: endpoint for endpoint in self._by_target[name.target]}
+        # The name itself is still the endpoint's target if it has never had several addresses.
         is_left_to_grpc = len(addresses) == 1 and name.target in old_endpoints
         if is_left_to_grpc:
             # The name stays the target, but a new channel makes gRPC resolve it again.
             new_endpoints = [self._endpoint(name.target, None)]
         else:
             authority = authority_of(name.target)
+            # Reused endpoints are popped, so that `old_endpoints` keeps only the ones to retire.
             new_endpoints = [
                 old_endpoints.pop(address)
                 if address in old_endpoints
@@ -225,8 +235,9 @@ async def _addresses(name: _Name) -> tuple[str, ...]:
         records = await asyncio.get_running_loop().getaddrinfo(
             name.host, None, type=socket.SOCK_STREAM
         )
-        hosts = {str(record[4][0]) for record in records}
-    one_family = [host for host in hosts if ":" not in host] or [f"[{host}]" for host in hosts]
+        hosts = {str(socket_address[0]) for _, _, _, _, socket_address in records}
+    ipv4_hosts = [host for host in hosts if ":" not in host]
+    one_family = ipv4_hosts or [f"[{host}]" for host in hosts]
     return tuple(sorted(f"{host}:{name.port}" for host in one_family))
 
 

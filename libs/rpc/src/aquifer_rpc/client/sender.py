@@ -25,11 +25,11 @@ class Sender:
         self._call = call
 
     async def send(self, messages: AsyncIterable[Any]) -> None:
-        """Sends every message and half-closes the stream. Returns early, at once, if the call ends.
+        """Sends every message and half-closes the stream. Returns at once if the call ends first.
 
-        The end of the call must interrupt the sending, because the next message may be long in
-        coming, and a call that its channel cancels at the start would leave the writer waiting
-        forever.
+        The end of the call interrupts the sending for two reasons. The source may take long to
+        yield its next message. And if the channel cancels the call at its start, the writer would
+        otherwise wait forever.
 
         Raises:
             AioRpcError: The connection failed.

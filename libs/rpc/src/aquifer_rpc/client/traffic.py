@@ -36,11 +36,13 @@ class _Counters(NamedTuple):
     resent_bytes: int
 
     def has_moved_since(self, before: _Counters) -> bool:
-        """Whether data has arrived since `before`, or the peer has acknowledged part of a send backlog.
+        """Whether the connection has received data since `before`, or is still draining a backlog.
 
-        A backlog that was acknowledged in full does not count, because the kernel of a frozen peer
-        accepts small requests at once.
+        It is draining if the peer has acknowledged more bytes, but not yet all that were written.
+        If all are acknowledged, that proves nothing: even a frozen peer's kernel accepts a small
+        request at once.
         """
+        # All bytes that this process had written to the socket at the time of `before`.
         written_bytes = before.sent_bytes - before.resent_bytes + before.unsent_bytes
         is_draining = before.acknowledged_bytes < self.acknowledged_bytes < written_bytes
         return is_draining or self.received_bytes - before.received_bytes >= _MIN_RECEIVED_BYTES
@@ -59,6 +61,7 @@ class Traffic:
     def __init__(self, target: str) -> None:
         host, _, self._port = target.rpartition(":")
         self._host = _address(host.strip("[]"))
+        # By file descriptor: each connection's last counters, and when it last moved data.
         self._counters: dict[int, _Counters] = {}
         self._moved_s: dict[int, float] = {}
 
@@ -69,7 +72,8 @@ class Traffic:
         """
         with suppress(OSError), os.scandir(_DESCRIPTORS) as entries:
             for number, entry in enumerate(entries, 1):
-                if counters := self._read(descriptor := int(entry.name)):
+                descriptor = int(entry.name)
+                if counters := self._read(descriptor):
                     self._counters[descriptor] = counters
                 if number % _DESCRIPTORS_PER_STEP == 0:
                     await asyncio.sleep(0)
@@ -77,8 +81,8 @@ class Traffic:
     def is_moving(self, within_s: float) -> bool:
         """Rereads the counters, and returns whether a connection has moved data in the last `within_s`.
 
-        gRPC does not tell which connection a channel uses. The result is therefore False if any of
-        the connections that have not moved is waiting for an answer.
+        gRPC does not tell which connection a channel uses. So if any motionless connection is
+        waiting for an answer, it may be the probe's connection, and the result is False.
         """
         now_s, earlier, self._counters = time.monotonic(), self._counters, {}
         for descriptor, before in earlier.items():
@@ -100,7 +104,8 @@ class Traffic:
         The descriptor is only borrowed, and its owner may close it at any time.
         """
         with suppress(OSError, struct.error):
-            # With this flag, Python leaves the socket's mode alone. The family only sizes a buffer.
+            # With SOCK_NONBLOCK, Python does not change the descriptor's blocking mode. AF_INET6
+            # also works for IPv4, because the family only sizes the buffer for the peer's address.
             kind = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
             borrowed = socket.socket(socket.AF_INET6, kind, 0, descriptor)
             try:
@@ -108,7 +113,7 @@ class Traffic:
                     raw = borrowed.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
                     return _Counters(*_TCP_INFO.unpack(raw))
             finally:
-                borrowed.detach()
+                borrowed.detach()  # Otherwise Python would close the descriptor.
         return None
 
     def _is_target(self, peer: object) -> bool:
@@ -118,6 +123,7 @@ class Traffic:
         """
         match peer:
             case (str(host), int(port), *_):
+                # `_host` is None for a DNS name.
                 return str(port) == self._port and self._host in (None, _address(host))
         return False
 

@@ -48,17 +48,21 @@ class DatabaseWitness:
 
         Args:
             directories: The position is stored in each of them.
-            only_beside: A directory without this file is skipped, because it may be an empty mount point.
+            only_beside: The name of a file. A directory without that file is skipped, because it
+                may be an empty mount point. The default requires no file.
             on_refused: Called whenever the service reports that its database has lost commits.
         """
         self.position: DatabasePosition | None = None
         self._directories = directories
         self._only_beside = only_beside
         self._on_refused = on_refused
+        # The newest position written to the files, and the newest one flushed to the disk.
         self._written: DatabasePosition | None = None
         self._flushed: DatabasePosition | None = None
-        self._writing: asyncio.Future[None] | None = None
+        self._writing: asyncio.Future[None] | None = None  # The write in progress.
+        # Whether that write has already taken too long for callers to wait for it.
         self._is_write_stalled = False
+        # Each (directory, action) whose error has been logged, and that has not succeeded since.
         self._failing: set[tuple[Path, str]] = set()
         self._running = AsyncExitStack()
 
@@ -102,6 +106,7 @@ class DatabaseWitness:
         self.position = max(position, self.position or position)
         if not self._directories:
             return
+        # A write that is already in progress may have an older position, so another may be needed.
         while not self._is_write_stalled and (self._written is None or self._written < position):
             writing = self._writing or self._start_write(self.position)
             await asyncio.wait([writing], timeout=_WRITE_WAIT_S)

@@ -81,7 +81,7 @@ def broker_from_pb(message: pb.Broker) -> BrokerInfo:
         log_dirs=tuple(message.log_dirs),
         features=features,
         level=level,
-        previous_broker_epoch=message.previous_broker_epoch or -1,
+        previous_broker_epoch=message.previous_broker_epoch or -1,  # An absent field reads as 0.
     )
 
 
@@ -107,7 +107,11 @@ def partition_to_pb(value: PartitionInfo) -> pb.Partition:
 
 
 def partition_from_pb(message: pb.Partition) -> PartitionInfo:
-    # A slice of a repeated field is much quicker than its iterator.
+    """Converts a partition, in a way that is tuned for speed.
+
+    Repeated fields are sliced, which is much quicker than their iterator, and empty maps are not
+    iterated. The ids of log directories are interned, because many partitions share each one.
+    """
     log_ends, directories, missing = message.log_ends, message.directories, message.missing_replicas
     return PartitionInfo(
         partition=message.partition,
@@ -181,6 +185,7 @@ def replica_report_from_pb(message: pb.ReplicaReport) -> ReplicaReport:
         log_end=_log_end(message.log_end) if message.HasField("log_end") else None,
         committed_without_last_known_isr=message.committed_without_last_known_isr,
         resume_offset=message.resume_offset if message.HasField("resume_offset") else None,
+        # The directory's id is parsed only to validate it. An empty one stays empty.
         directory=message.directory and str(uuid_from_pb(message.directory, "directory")),
         skipped_offsets=message.skipped_offsets,
         is_missing=message.is_missing,
@@ -235,7 +240,7 @@ def update_from_pb(
             changed_partitions[topic.topic_id] = topic.partitions
         else:
             whole_topics.append(topic)
-    return ClusterUpdate(
+    update = ClusterUpdate(
         version=message.version,
         is_snapshot=is_snapshot,
         cluster_id=message.snapshot.cluster_id if is_snapshot else None,
@@ -253,7 +258,9 @@ def update_from_pb(
         wal_floor=message.wal_floor if message.HasField("wal_floor") else -1,
         removed_broker_epoch=content.removed_broker_epoch,
         defaults=tuple(map(default_from_pb, content.defaults)),
-    ).with_hosted(whole_topics)
+    )
+    # This divides the topics into the visible ones and those in the trash.
+    return update.with_hosted(whole_topics)
 
 
 def default_from_pb(message: pb.ClusterDefault) -> ClusterDefault:

@@ -13,10 +13,10 @@ _KEY, _VALUE = bytes(4), bytes(6)
 
 
 def filler(offsets: range, leader_epoch: int) -> RecordBatch:
-    """Returns a control batch that stands for the lost `offsets`, or their first `MAX_FILLED`.
+    """Returns a control batch that spans the lost `offsets`, so that consumers skip them.
 
-    Its only record has the last of those offsets. Unlike an empty batch, it makes every client
-    advance past them.
+    The batch spans at most the first `MAX_FILLED` offsets. It has one record, at its last offset,
+    because an empty batch would not make every client advance.
     """
     record = Record(offset=offsets[:MAX_FILLED][-1], timestamp_ms=-1, key=_KEY, value=_VALUE)
     return RecordBatch(

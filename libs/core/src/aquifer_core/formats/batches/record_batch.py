@@ -74,6 +74,7 @@ class RecordBatch:
             CorruptRecordError: No complete, well-formed batch of magic 2 starts there.
         """
         view = memoryview(buffer)
+        # This is (header, start, end) of the first batch.
         found = next(iter_headers(view, position), None)
         if found is None:
             raise CorruptRecordError(f"incomplete record batch at position {position}")
@@ -264,6 +265,7 @@ def iter_headers(view: memoryview, position: int = 0) -> Iterator[tuple[BatchHea
         end = position + LOG_OVERHEAD_BYTES + length
         if end > available:
             return
+        # `MIN_STORED_LENGTH` is the minimum for any magic. Magic 2 needs room for its whole header.
         if header[Field.MAGIC] != MAGIC or length < BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES:
             raise _malformed(header[Field.MAGIC], length, position)
         yield header, position, end
@@ -370,15 +372,18 @@ def rebuild_batch(
         header[Field.RECORD_COUNT] = record_count
     if last_offset is not None:
         header[Field.LAST_OFFSET_DELTA] = last_offset - batch.base_offset
-    header[Field.CRC] = crc32c(payload, crc32c(BATCH_HEADER.pack(*header)[ATTRIBUTES_POSITION:]))
+    # The CRC covers the header from the attributes on, and then the payload.
+    header_crc = crc32c(BATCH_HEADER.pack(*header)[ATTRIBUTES_POSITION:])
+    header[Field.CRC] = crc32c(payload, header_crc)
     return RecordBatch(BATCH_HEADER.pack(*header) + payload)
 
 
 def _check_short_tail(view: memoryview, position: int, available: int) -> None:
     """Check the last `available` bytes of a buffer, which are too few for a batch header.
 
-    They are legal as the start of a truncated batch. They are corrupt if they state an impossible
-    length, or hold a complete batch, which cannot be of magic 2.
+    The bytes are legal as the start of a truncated batch. They are corrupt if they state an
+    impossible length. They are also corrupt if they hold a complete batch, because no batch of
+    magic 2 is that short.
     """
     if available < BATCH_PREFIX.size:
         return

@@ -25,8 +25,8 @@ def compress_records(
 ) -> bytes:
     """Compresses encoded records; a level of None is the codec's default.
 
-    A result above `limit_bytes` may be incomplete: gzip and lz4, whose high levels can take seconds
-    for a megabyte, stop once they have passed the limit.
+    A result that is larger than `limit_bytes` may be incomplete, because gzip and lz4 stop once
+    their output passes the limit. At high levels these codecs can take seconds for a megabyte.
     """
     match codec:
         case CompressionCodec.NONE:
@@ -39,7 +39,7 @@ def compress_records(
                 for at in range(0, len(data), _SNAPPY_BLOCK_BYTES)
             )
         case CompressionCodec.LZ4:
-            # Kafka's default level, 9, selects the fast compressor.
+            # In Kafka, the default level 9 means the fast compressor. In cramjam that is level 0.
             return _up_to(limit_bytes, _lz4_pieces(data, 0 if level in (None, 9) else level))
         case CompressionCodec.ZSTD:
             return bytes(cramjam.zstd.compress(data, level=level))
@@ -59,7 +59,8 @@ def _lz4_pieces(data: bytes, level: int | None) -> Iterator[bytes]:
     """
     yield _LZ4_HEADER
     for at in range(0, len(data), _LZ4_BLOCK_BYTES):
-        # cramjam's compress_block ignores the level, so the block is cut out of a frame.
+        # cramjam's `compress_block` ignores the level. So each block is compressed as a whole frame,
+        # and the frame's header and trailer are then cut off.
         compressor = cramjam.lz4.Compressor(level=level, content_checksum=False, block_linked=False)
         compressor.compress(data[at : at + _LZ4_BLOCK_BYTES])
         block = memoryview(compressor.finish())[len(_LZ4_HEADER) :]

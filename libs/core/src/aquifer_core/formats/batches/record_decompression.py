@@ -67,7 +67,8 @@ def decompress_new_records(
 ) -> bytes:
     """Returns the encoded records of a batch that a producer has sent.
 
-    It does not reserve memory on the strength of a size that the data declares.
+    The data is untrusted, so a size that it declares is never allocated without a check. `meter` is
+    told of each snappy block and gzip member, and may raise to end the work.
 
     Raises:
         ExpansionError: The data expands beyond the limit.
@@ -88,15 +89,19 @@ def decompress_new_records(
 
 
 def _decompress_stream(codec: CompressionCodec, data: memoryview, limit_bytes: int) -> bytes:
-    """Decompresses with cramjam into a buffer of a guessed size, or else into one of `limit_bytes`."""
+    """Decompresses with cramjam, which needs an output buffer in advance.
+
+    The first attempt uses a buffer of a guessed size. If that fails, the second attempt uses a
+    buffer of `limit_bytes`.
+    """
     decompress_into = _DECOMPRESS_INTO[codec]
     # Damaged data and a full buffer raise the same error, so any failure gets the second attempt.
     with suppress(cramjam.DecompressionError):
-        buffer = bytearray(
-            min(max(_MIN_FIRST_BUFFER_BYTES, _GUESSED_COMPRESSION_RATIO * len(data)), limit_bytes)
-        )
-        return bytes(memoryview(buffer)[: decompress_into(data, buffer)])
-    # Only the pages that are written take memory. A mapping cannot be empty.
+        guessed_bytes = max(_MIN_FIRST_BUFFER_BYTES, _GUESSED_COMPRESSION_RATIO * len(data))
+        buffer = bytearray(min(guessed_bytes, limit_bytes))
+        written_bytes = decompress_into(data, buffer)
+        return bytes(memoryview(buffer)[:written_bytes])
+    # An anonymous mapping takes memory only for the pages that are written. Its size cannot be 0.
     with mmap.mmap(-1, max(limit_bytes, 1), access=mmap.ACCESS_COPY) as pages:
         return pages[: decompress_into(data, pages)]
 
@@ -120,6 +125,7 @@ def _decompress_gzip(data: memoryview, limit_bytes: int, meter: WorkMeter) -> by
         left_bytes -= len(pieces[-1])
         if left_bytes < 0:
             raise _too_large(CompressionCodec.GZIP, limit_bytes)
+        # If the member ended within the piece, the unused bytes begin the next member.
         at += len(piece) - len(member.unused_data)
     if not member.eof:
         raise CorruptRecordError("gzip data is truncated")

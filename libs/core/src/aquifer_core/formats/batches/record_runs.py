@@ -59,37 +59,47 @@ class _Layout(NamedTuple):
 
 
 def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | None:
-    """Checks the run that begins at position `start`, with record `index` of the batch's `count`.
+    """Checks the run of records that begins at byte `start` of a batch's `data`.
 
-    Returns None if the caller must check that record by itself.
+    The run's first record has the number `index` in the batch, and the run ends before the record
+    with the number `count` at the latest. The first record's fields are parsed. The following
+    records are then compared with the first, one column at a time.
+
+    Returns None if no run can be checked here. The caller must then check records one by one.
     """
     try:
         layout = _layout(data, start)
     except IndexError, CorruptRecordError:
         return None
+    # A record's offset delta must equal its index. The varint has one byte below index 64, and two
+    # bytes from there. Each table has one column for each byte of the varint, by record index.
     expected_offset_columns = (
         _ONE_BYTE_DELTAS if index < len(_ONE_BYTE_DELTAS[0]) else _TWO_BYTE_DELTAS
     )
     if layout is None or len(layout.offset) != len(expected_offset_columns):
         return None
     size = layout.size
-    records = min(
-        count - index, len(expected_offset_columns[0]) - index, (len(data) - start) // size
-    )
+    records_in_table = len(expected_offset_columns[0]) - index
+    records_in_data = (len(data) - start) // size
+    records = min(count - index, records_in_table, records_in_data)
     if records <= 0:
         return None
 
     def column(position: int) -> bytes:
+        """Returns the first record's byte at `position`, and that byte of each later record."""
         return data[position : start + records * size : size]
 
-    # Each column may shorten the run: it ends where a length or the timestamp's width changes.
+    # The run ends at the first record in which a length or the timestamp's width differs. Each step
+    # may lower `records`, which also shortens the columns of the later steps.
     for position in layout.lengths:
         records = _equal_prefix(column(position))
     for position in layout.timestamp:
+        # Only the continuation bits are compared, because they give the varint's width.
         records = _equal_prefix(column(position).translate(_CONTINUATION_BIT))
     for position, expected_column in zip(layout.offset, expected_offset_columns, strict=True):
         if not expected_column.startswith(column(position), index):
             return None
+    # Zipping the timestamp's columns gives each record's varint. Equal ones are decoded only once.
     encoded_timestamps = set(zip(*map(column, layout.timestamp), strict=True))
     timestamps = {read_varlong(bytes(varint), 0)[0] for varint in encoded_timestamps}
     return RecordRun(records, start + records * size, timestamps, layout.keyed, layout.headers)
@@ -98,37 +108,43 @@ def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | Non
 def _layout(data: bytes, start: int) -> _Layout | None:
     """Finds the fields of the record at `start`.
 
-    Returns None if it is malformed, or the next record has another length.
+    Returns None if the record cannot begin a run: it is malformed, it has too many headers, or the
+    next record has another length.
     """
     length, at = read_varint(data, start)
     end = at + length
+    # The next record begins at `end`, and must begin with the same length field.
     if length <= 0 or not data.startswith(data[start:at], end):
         return None
-    lengths = list(range(start, at))
-    # One byte of attributes precedes the timestamp delta.
-    timestamp = range(at + 1, read_varlong(data, at + 1)[1])
-    _, at = read_varint(data, timestamp.stop)
-    offset = range(timestamp.stop, at)
+    length_positions = list(range(start, at))
+    timestamp_at = at + 1  # One byte of attributes precedes the timestamp delta.
+    _, offset_at = read_varlong(data, timestamp_at)
+    _, at = read_varint(data, offset_at)
+    timestamp, offset = range(timestamp_at, offset_at), range(offset_at, at)
 
     def read_length(*, skip: bool = True) -> int:
-        """Reads a length and notes its positions. With `skip`, also moves past that many bytes."""
+        """Reads the length or count at `at`, adds its bytes to `length_positions`, and advances.
+
+        With `skip`, `at` also moves past the content that follows the length.
+        """
         nonlocal at
         value, after = read_varint(data, at)
-        lengths.extend(range(at, after))
+        length_positions.extend(range(at, after))
         at = after + max(value, 0) if skip else after
         return value
 
-    # The key, the value, and then a key and a value for each header. A negative length means null.
-    keyed = read_length() >= 0
-    read_length()
+    keyed = read_length() >= 0  # The key. A negative length means null.
+    read_length()  # The value.
     headers = read_length(skip=False)
     if not 0 <= headers <= _MAX_HEADERS:
         return None
     for _ in range(headers):
-        if read_length() < 0:
+        if read_length() < 0:  # The header's key, which must not be null.
             return None
-        read_length()
-    return _Layout(end - start, lengths, timestamp, offset, keyed, headers) if at == end else None
+        read_length()  # The header's value.
+    if at != end:
+        return None
+    return _Layout(end - start, length_positions, timestamp, offset, keyed, headers)
 
 
 def _equal_prefix(column: bytes) -> int:

@@ -27,7 +27,9 @@ def scan_records(  # noqa: C901, PLR0912, PLR0915
 ) -> tuple[set[int], bool, bool]:
     """Checks that `data` is exactly `count` well-formed, uncompressed records.
 
-    Varints of one and two bytes are decoded inline, because a call costs more than the decoding.
+    The leading records of a large batch are checked in runs, and the rest one by one. The loop
+    advances the position `at` over each field of a record. Varints of one and two bytes are decoded
+    inline, because a call costs more than the decoding.
 
     Returns:
         The distinct timestamp deltas, whether every record has a key, and whether the offset
@@ -44,47 +46,51 @@ def scan_records(  # noqa: C901, PLR0912, PLR0915
     last_one_byte_delta = last_two_byte_delta = -1
     try:
         for index in meter.paced(range(checked_in_runs, count)):
-            # Record length. The lowest bit of a varint is its sign.
+            # Record length, which gives the record's end.
             byte = data[at]
             if not byte & 0x81:
                 at += 1
                 end = at + (byte >> 1)
             elif not byte & 1 and (high := data[at + 1]) < 0x80:
-                # Two bytes. `high - 1` cancels the continuation bit, which `byte >> 1` counts as 64.
+                # A non-negative number in two bytes. `byte >> 1` includes the continuation bit,
+                # which adds 64 too much, and `high - 1` takes that 64 away.
                 at += 2
                 end = at + (byte >> 1) + (high - 1) * 64
             else:
                 size, at = read_varint(data, at)
                 end = at + size
-            # Attributes, then the timestamp delta. It usually repeats, so its encoded bytes are
-            # first compared with those of the last delta of the same width.
+            # One byte of attributes, then the timestamp delta. Deltas usually repeat, so the last
+            # one-byte and two-byte deltas are remembered in encoded form. A repeat is only skipped.
             byte = data[at + 1]
             if byte == last_one_byte_delta:
                 at += 2
             elif byte >= 0x80 and byte << 8 | data[at + 2] == last_two_byte_delta:
                 at += 3
             elif not byte & 0x81:
+                # A new delta that is non-negative and has one byte.
                 last_one_byte_delta = byte
                 at += 2
                 timestamp_deltas.add(byte >> 1)
             else:
+                # Any other new delta. It is remembered if it has one or two bytes.
                 if byte < 0x80:
                     last_one_byte_delta = byte
                 elif data[at + 2] < 0x80:
                     last_two_byte_delta = byte << 8 | data[at + 2]
                 delta, at = read_varlong(data, at + 1)
                 timestamp_deltas.add(delta)
-            # Offset delta. It stays zig-zag encoded in `byte`, where it should be twice the index.
-            byte = data[at]
-            if byte < 0x80:
+            # Offset delta, which should equal the index. It is compared in its zig-zag form, in
+            # which a non-negative number is doubled.
+            zigzag_offset = data[at]
+            if zigzag_offset < 0x80:
                 at += 1
             elif (high := data[at + 1]) < 0x80:
-                byte += (high - 1) * 128
+                zigzag_offset += (high - 1) * 128
                 at += 2
             else:
                 delta, at = read_varint(data, at)
-                byte = delta + delta
-            if byte != index + index and sequential:
+                zigzag_offset = delta + delta
+            if zigzag_offset != index + index and sequential:
                 sequential = False
                 meter.needs_renumbering(count)
             # Key. The byte 1 encodes the length -1, which means null.
@@ -98,7 +104,7 @@ def scan_records(  # noqa: C901, PLR0912, PLR0915
                 size, at = read_varint(data, at)
                 at += max(size, 0)
                 all_keyed = all_keyed and size >= 0
-            # Value.
+            # Value. Its length is decoded as the record's length is.
             byte = data[at]
             if not byte & 0x81:
                 at += 1 + (byte >> 1)
@@ -119,7 +125,10 @@ def scan_records(  # noqa: C901, PLR0912, PLR0915
 
 
 def _scan_runs(data: bytes, count: int, meter: WorkMeter) -> tuple[int, int, set[int], bool]:
-    """Checks the batch's leading records in runs, for as long as runs are worthwhile.
+    """Checks the batch's leading records in runs, for as long as that is faster than one by one.
+
+    It stops when fewer than `MIN_RUN` records are left, when too many runs were shorter than
+    `MIN_RUN`, or when the next record begins no run.
 
     Returns:
         The number of records checked, the position after them, their distinct timestamp deltas, and
@@ -131,20 +140,21 @@ def _scan_runs(data: bytes, count: int, meter: WorkMeter) -> tuple[int, int, set
     lookahead_end = count
     # Two short runs are tolerated, because the timestamp delta and the offset delta each end a run
     # early when they grow by a byte.
-    while (
-        count - index >= MIN_RUN
-        and short_runs <= _MAX_SHORT_RUNS
-        and (run := scan_run(data, at, index, lookahead_end))
-    ):
+    while count - index >= MIN_RUN and short_runs <= _MAX_SHORT_RUNS:
+        run = scan_run(data, at, index, lookahead_end)
+        if run is None:
+            break
         index, at = index + run.records, run.end
         deltas |= run.timestamp_deltas
         keyed &= run.keyed
-        short_runs += run.records < MIN_RUN
+        runs += 1
+        if run.records < MIN_RUN:
+            short_runs += 1
         if run.headers_each:
             meter.add_headers(run.headers_each, run.records)
-        # A run costs as much as the records that it looks at, however early it ends. So after a
-        # few runs, the next one looks only at a multiple of the last one's length.
-        if (runs := runs + 1) > _RUNS_WITH_FULL_LOOKAHEAD:
+        # `scan_run` takes time for every record up to `lookahead_end`, even if the run ends early.
+        # So after a few runs, the lookahead is limited to a multiple of the last run's length.
+        if runs > _RUNS_WITH_FULL_LOOKAHEAD:
             lookahead_end = min(count, index + _LOOKAHEAD_FACTOR * max(run.records, MIN_RUN))
     return index, at, deltas, keyed
 
@@ -159,14 +169,18 @@ def _skip_headers(data: bytes, at: int, meter: WorkMeter) -> int:
         raise CorruptRecordError(f"header count {count} is negative")
     meter.add_headers(count)
     for _ in range(count):
-        if not (byte := data[at]) & 0x81:
+        # The key. A non-negative length in one byte is decoded inline, for speed.
+        byte = data[at]
+        if not byte & 0x81:
             at += 1 + (byte >> 1)
         else:
             size, at = read_varint(data, at)
             if size < 0:
                 raise CorruptRecordError("a record header has no key")
             at += size
-        if not (byte := data[at]) & 0x81:
+        # The value.
+        byte = data[at]
+        if not byte & 0x81:
             at += 1 + (byte >> 1)
         else:
             size, at = read_varint(data, at)
@@ -181,12 +195,15 @@ def renumber_records(data: bytes, meter: WorkMeter = UNMETERED) -> bytes:
     for index in meter.paced(itertools.count()):
         if at >= len(data):
             break
+        # A record is its size, one byte of attributes, the timestamp delta, the offset delta, and
+        # then the key, value and headers. The new offset delta may change the record's size.
         size, body_at = read_varint(data, at)
         _, offset_at = read_varlong(data, body_at + 1)
         _, key_at = read_varint(data, offset_at)
         fields_before_key = bytearray(data[body_at:offset_at])
         append_varint(fields_before_key, index)
-        at = body_at + size
-        append_varint(out, len(fields_before_key) + at - key_at)
-        out += fields_before_key + data[key_at:at]
+        record_end = body_at + size
+        append_varint(out, len(fields_before_key) + record_end - key_at)
+        out += fields_before_key + data[key_at:record_end]
+        at = record_end
     return bytes(out)

@@ -16,10 +16,9 @@ _PAUSE_EVERY: Final = 256
 def first_record_since(
     batch: RecordBatch, timestamp_ms: int, start_offset: int
 ) -> tuple[int, int] | None:
-    """Returns the timestamp and offset of the first record that reaches both given bounds, or None.
+    """Finds the first record with a timestamp >= `timestamp_ms` and an offset >= `start_offset`.
 
-    The record's timestamp is at least `timestamp_ms`, and its offset at least `start_offset`. Call
-    this in a worker thread.
+    Returns the record's timestamp and offset, or None. Call this in a worker thread.
 
     Raises:
         CorruptRecordError: The batch cannot be decompressed, or its records do not match its
@@ -30,6 +29,8 @@ def first_record_since(
     base_ms, record_end = batch.base_timestamp_ms, 0
     try:
         for records_read in range(1, batch.record_count + 1):
+            # A record begins with its size, a byte of attributes, the timestamp delta and the
+            # offset delta.
             size, at = read_varint(data, record_end)
             record_end = at + size
             delta_ms, at = read_varlong(data, at + 1)
@@ -37,11 +38,13 @@ def first_record_since(
                 raise CorruptRecordError(f"{batch!r} has a malformed record")
             record_ms = batch.max_timestamp_ms if is_append_time else as_int64(base_ms + delta_ms)
             if record_ms >= timestamp_ms:
-                offset = batch.base_offset + read_varint(data, at)[0]
+                offset_delta, _ = read_varint(data, at)
+                offset = batch.base_offset + offset_delta
                 if offset >= start_offset:
                     return record_ms, offset
             if not records_read % _PAUSE_EVERY:
-                # Releases the GIL, for which an event loop would wait 5 ms after each system call.
+                # Releases the GIL. Otherwise the event loop's thread would wait 5 ms for the GIL
+                # after each of its system calls.
                 time.sleep(0)
     except IndexError:
         # The data is truncated, which the check below reports.

@@ -42,10 +42,12 @@ def read_varlong(data: bytes, position: int) -> tuple[int, int]:
 
 def _read_long_form(data: bytes, position: int, *, max_bytes: int) -> tuple[int, int]:
     """Read a zig-zag number of up to `max_bytes`; returns it and the position after it."""
+    # Each byte holds 7 bits, lowest first. Its top bit says that another byte follows.
     encoded = 0
     for byte_index in range(max_bytes):
         byte = data[position + byte_index]
         encoded |= (byte & 0x7F) << (7 * byte_index)
         if byte < 0x80:
+            # Undo the zig-zag encoding: 0, 1, 2, 3 stand for 0, -1, 1, -2.
             return (encoded >> 1) ^ -(encoded & 1), position + byte_index + 1
     raise CorruptRecordError(f"variable length number at byte {position} is too long")

@@ -51,9 +51,12 @@ class BatchFilter:
         delete_retention_ms: int,
         high_watermark: int = 0,
     ) -> None:
-        """`producers` maps each active producer id to its epoch and last data offset.
+        """Prepares a round that compacts the records below `end_offset`.
 
-        A `high_watermark` above `end_offset` tells that committed batches follow the round's last one.
+        `producers` maps each active producer id to its epoch and last data offset.
+
+        The log's last batch is never dropped. Pass a `high_watermark` above `end_offset` if the log
+        has committed batches after the round, so that the round's last batch may be dropped.
         """
         self.end_offset = end_offset
         self._high_watermark = max(high_watermark, end_offset)
@@ -66,9 +69,12 @@ class BatchFilter:
         )
         self._producers = producers
         self._now_ms = now_ms
-        # Capped so that timestamp deltas from the horizon fit in 64 bits.
+        # The delete horizon that this round writes. It is capped so that timestamp deltas from the
+        # horizon fit in 64 bits.
         self._new_horizon_ms = min(now_ms + delete_retention_ms, _LONG_MAX // 2)
+        # Key -> its latest offset. `index` replaces this empty map.
         self._latest = OffsetMap(0, 0)
+        # The producers whose current transaction has a batch that survives, so its marker must stay.
         self._producers_with_kept_data: set[int] = set()
 
     def index(self, batches: Iterable[RecordBatch], start_offset: int, max_bytes: int) -> None:
@@ -84,18 +90,22 @@ class BatchFilter:
         for batch in batches:
             if batch.base_offset >= self.end_offset:
                 return
+            # Skip a batch that has no committed records, or that lies below `start_offset`.
             if not self.note_records(batch) or batch.next_offset <= start_offset:
                 continue
             for offset, _, key, _, _ in _records(batch):
+                # `put` stores the key's offset, and returns False if the map is full.
                 if key is not None and offset >= start_offset and not self._latest.put(key, offset):
                     self.end_offset = offset
                     return
 
     def note_records(self, batch: RecordBatch) -> bool:
-        """Returns whether a batch has committed records, and if so raises `last_batch_offset` to it.
+        """Raises `last_batch_offset` to a batch with committed records; returns False for any other.
 
-        A tombstone that ends an earlier batch is then not the last record, and may expire. The
-        batch may lie beyond `end_offset`, but it must be durable and below the last stable offset.
+        The log's last committed record never expires. Once the filter has seen a later batch, it
+        knows that the tombstones of earlier batches may expire.
+
+        The batch may lie beyond `end_offset`. It must be durable and below the last stable offset.
         """
         if batch.is_control or not batch.record_count or self._is_aborted(batch):
             return False
@@ -105,8 +115,9 @@ class BatchFilter:
     def filter(self, batch: RecordBatch) -> RecordBatch | None:
         """Returns the same batch, a rewritten one with the same offset range, or None to drop it.
 
-        A marker stays as long as any batch of its transaction does. A batch that must stay although
-        none of its records do is emptied.
+        A transaction marker stays as long as any batch of its transaction does. The log's last
+        batch and each active producer's last batch always stay. If such a batch loses all its
+        records, it stays as an empty batch.
         """
         if batch.base_offset >= self.end_offset:
             return batch
@@ -133,8 +144,9 @@ class BatchFilter:
 
     def _is_aborted(self, batch: RecordBatch) -> bool:
         """Whether a batch belongs to an aborted transaction."""
-        # The entry before `index` is the producer's last abort that began at or before the batch,
-        # if it is this producer's at all.
+        # `_aborted` holds (producer id, first offset, marker offset) in order. The entry before
+        # `index` is the producer's last aborted transaction that began at or before the batch. If
+        # the producer has none, `index` is 0 or the entry belongs to another producer.
         index = bisect_right(self._aborted, (batch.producer_id, batch.base_offset, _LONG_MAX))
         if not (index and batch.is_transactional):
             return False
@@ -144,25 +156,35 @@ class BatchFilter:
     def _retain(self, batch: RecordBatch, new_horizon_ms: int | None = None) -> RecordBatch | None:
         """Returns the batch without superseded records and expired deletions; None if no record is left.
 
-        Deletions are tombstones and transaction markers. If the batch has one but no delete
-        horizon, the method starts again with `new_horizon_ms`, which becomes the rewritten batch's
-        base timestamp. Updates `next_horizon_ms` and `has_erased`.
+        A *deletion* is a tombstone or a transaction marker. It expires at the batch's delete
+        horizon, which Kafka's format stores in place of the base timestamp.
+
+        If a batch has a deletion but no horizon, this method calls itself with `new_horizon_ms`.
+        That second pass rewrites every record's timestamp delta relative to the new horizon.
+
+        The method also updates `next_horizon_ms` and `has_erased`.
         """
-        # A tombstone may expire only once it is indexed, or an older value would outlive it.
+        # A tombstone may expire only once its key is in the map of latest offsets. Otherwise an
+        # older value of the key would outlive the tombstone.
         is_indexed, is_control = batch.next_offset <= self.end_offset, batch.is_control
         has_horizon = batch.has_delete_horizon
         is_expired = is_indexed and has_horizon and batch.base_timestamp_ms <= self._now_ms
         base_ms = batch.base_timestamp_ms if new_horizon_ms is None else new_horizon_ms
         is_last_data_batch = not is_control and batch.base_offset >= self.last_batch_offset
         out, kept_count, max_ms = bytearray(), 0, -1
+        # `number` counts from 1. `is_null` says that the value is null, and `tail` is the record's
+        # bytes after its timestamp delta.
         for number, (offset, timestamp_ms, key, is_null, tail) in enumerate(_records(batch), 1):
+            # Drop a record that a later record with the same key supersedes.
             if key is not None and not is_control and offset < self._latest.get(key):
                 continue
+            # The record is a deletion: a marker, or a tombstone (a key with a null value).
             if is_indexed and (is_control or (is_null and key is not None)):
                 if not has_horizon and new_horizon_ms is None:
                     return self._retain(batch, self._new_horizon_ms)
-                # The log's last record stays after it has expired. Its horizon then does not count as
-                # pending, or an idle log would be compacted forever.
+                # An expired deletion is dropped, unless it is the log's last record. That record
+                # stays, but does not lower `next_horizon_ms`, or an idle log would be compacted
+                # forever.
                 if not is_expired:
                     self.next_horizon_ms = min(self.next_horizon_ms, base_ms)
                 elif not (is_last_data_batch and number == batch.record_count):
@@ -221,19 +243,23 @@ def _records(batch: RecordBatch) -> Iterator[tuple[int, int, bytes | None, bool,
     end, previous_offset_delta = 0, -1
     try:
         for records_read in range(1, batch.record_count + 1):
+            # A record begins with its size, a byte of attributes, the timestamp delta, the offset
+            # delta and the key. Each step moves `at` past the field that it reads.
             size, at = read_varint(data, end)
             end = at + size
             delta_ms, tail_at = read_varlong(data, at + 1)
             offset_delta, at = read_varint(data, tail_at)
-            size, at = read_varint(data, at)
-            key = None if size < 0 else data[at : (at := at + size)]
+            key_size, at = read_varint(data, at)
+            key = None if key_size < 0 else data[at : (at := at + key_size)]
+            # The value must begin within the record, and offsets must rise within the batch's range.
             if not (at < end and previous_offset_delta < offset_delta <= last_offset_delta):
                 raise CorruptRecordError(f"{batch!r} has a malformed record")
             previous_offset_delta = offset_delta
             timestamp_ms = (
                 batch.max_timestamp_ms if is_append_time else as_int64(base_ms + delta_ms)
             )
-            # `data[at]` begins the value's length. Its lowest bit is the sign, which means null.
+            # `data[at]` begins the value's length. Its lowest bit is the sign, and a negative length
+            # means a null value.
             yield (
                 base_offset + offset_delta,
                 timestamp_ms,
@@ -242,7 +268,8 @@ def _records(batch: RecordBatch) -> Iterator[tuple[int, int, bytes | None, bool,
                 data[tail_at:end],
             )
             if not records_read % _YIELD_EVERY:
-                # Releases the GIL, for which the event loop would wait 5 ms after each system call.
+                # Releases the GIL. Otherwise the event loop's thread would wait 5 ms for the GIL
+                # after each of its system calls.
                 time.sleep(0)
     except IndexError:
         # The data is truncated, which the check below reports.

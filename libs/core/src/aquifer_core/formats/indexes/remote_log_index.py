@@ -87,7 +87,9 @@ class RemoteLogIndex:
         self.entries: tuple[RemoteLogIndexEntry, ...] = tuple(entries)
         _check_order(self.entries)
         self._last_offsets = [entry.last_offset for entry in self.entries]
+        # The position in the original log at which each chunk ends.
         self._ends = list(accumulate(entry.data_length_bytes for entry in self.entries))
+        # The largest timestamp up to each chunk. A running maximum is sorted, so it can be bisected.
         self._max_timestamps_ms = list(
             accumulate((entry.last_timestamp_ms for entry in self.entries), max)
         )
@@ -200,9 +202,9 @@ def encode_remote_offset_index(
 ) -> bytes:
     """Build or extend an offset index that points into a remote log index.
 
-    Each entry holds a chunk's first offset, so that the greatest entry at or below an offset
-    (`OffsetIndex.lookup`) is that of the chunk which holds the offset. A chunk that does not start
-    above the last indexed offset is left out.
+    Each index entry maps a chunk's first offset to the chunk's position in the remote log index.
+    `OffsetIndex.lookup` returns the greatest entry at or below an offset, and so finds the chunk
+    that holds the offset. A chunk that does not start above the last indexed offset is left out.
 
     Args:
         positioned_entries: Chunks with the position of their entry in the remote log index.

@@ -100,13 +100,14 @@ def collect_aborted(
         upper_bound: Offset after the range returned, exclusive.
 
     Returns:
-        The transactions, and whether the search is complete: an entry's last stable offset reached
-        the upper bound. When it is not, the following segments must be searched too.
+        The transactions that overlap the range, and whether the search is complete. If it is
+        incomplete, the following segments must be searched too.
     """
     chosen: list[AbortedTransaction] = []
     for entry in entries:
         if entry.last_offset >= fetch_offset and entry.first_offset < upper_bound:
             chosen.append(entry)
         if entry.last_stable_offset >= upper_bound:
+            # Every transaction that began below the bound had ended, so no later entry overlaps.
             return chosen, True
     return chosen, False

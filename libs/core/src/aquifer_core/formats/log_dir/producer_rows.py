@@ -68,15 +68,20 @@ def join_snapshots(snapshots: Iterable[bytes]) -> bytes:
 
 
 def split_producers(snapshot: bytes) -> Iterator[tuple[int, bytes, int, int]]:
-    """Yields each producer's id, rows, timestamp, and the first offset of its open transaction or -1.
+    """Splits a snapshot by producer, and yields (id, rows, timestamp, first offset) for each.
+
+    The rows are the producer's supplementary rows and then its own row. The first offset is that of
+    its open transaction, or -1.
 
     Raises:
         CorruptIndexError: The snapshot is corrupt.
     """
+    # `snapshot[start:end]` holds the rows of the current producer that have been read so far.
     start = end = _HEADER.size
     for producer_id, timestamp_ms, kind, first_offset in SUMMARY.iter_unpack(rows_of(snapshot)):
         end += ROW_BYTES
-        # A supplementary row has one of the three kinds, and the next row has its producer id.
+        # A row is supplementary if it has one of the three kinds, which are consecutive numbers, and
+        # if the next row, at `end`, begins with the same producer id.
         is_supplementary = ABORTED <= kind <= EARLIER_BATCH and snapshot.startswith(
             snapshot[start : start + _ID_BYTES], end
         )
@@ -86,7 +91,9 @@ def split_producers(snapshot: bytes) -> Iterator[tuple[int, bytes, int, int]]:
 
 
 def open_transactions(snapshot: Buffer) -> list[tuple[int, int, int, bool | None]]:
-    """Finds the open transactions of a snapshot that has each producer once, without reading the other rows.
+    """Finds a snapshot's open transactions, without unpacking the rows of other producers.
+
+    Each producer must occur only once in the snapshot.
 
     Returns:
         For each transaction: the index of its producer's own row, the producer id, its first
@@ -96,8 +103,9 @@ def open_transactions(snapshot: Buffer) -> list[tuple[int, int, int, bool | None
         CorruptIndexError: The snapshot is corrupt.
     """
     rows, found = rows_of(snapshot), []
-    # A row's last 8 bytes are its open transaction's first offset, or -1. Their highest byte tells
-    # the sign: it is 0 for every offset below 2^56.
+    # A row's last 8 bytes are its open transaction's first offset, or -1 if it has none. The highest
+    # of these bytes is 0xFF for -1, and 0 for every offset below 2^56. `sign_bytes` has that byte of
+    # every row, so each 0 in it marks a row with an open transaction.
     sign_bytes, row_index = bytes(rows[ROW_BYTES - 8 :: ROW_BYTES]), -1
     while (row_index := sign_bytes.find(0, row_index + 1)) >= 0:
         producer_id, _, _, first_offset = SUMMARY.unpack_from(rows, row_index * ROW_BYTES)
@@ -112,10 +120,10 @@ def open_transactions(snapshot: Buffer) -> list[tuple[int, int, int, bool | None
 
 
 def add_outcomes(snapshot: Buffer, outcomes: dict[int, bool]) -> bytes:
-    """Returns the snapshot with an outcome row before the own row of each decided open transaction.
+    """Returns a copy of the snapshot that records whether its open transactions commit or abort.
 
-    `outcomes` maps a transaction's first offset to whether it commits. An existing outcome row is
-    replaced.
+    `outcomes` maps a transaction's first offset to whether it commits. Each outcome becomes a
+    supplementary row just before the producer's own row, and replaces any outcome row there.
     """
     rows, copied_until = rows_of(snapshot), 0
     parts: list[Buffer] = []
@@ -124,11 +132,10 @@ def add_outcomes(snapshot: Buffer, outcomes: dict[int, bool]) -> bytes:
             own_row_at = row_index * ROW_BYTES
             _, epoch, _, _, _, timestamp_ms, _, _ = ROW.unpack_from(rows, own_row_at)
             kind = COMMITTED if committed else ABORTED
-            parts.append(
-                rows[
-                    copied_until : own_row_at if stored_outcome is None else own_row_at - ROW_BYTES
-                ]
-            )
+            # Copy the rows before the producer's own row, except for its old outcome row.
+            copy_end = own_row_at if stored_outcome is None else own_row_at - ROW_BYTES
+            parts.append(rows[copied_until:copy_end])
+            # An outcome row has no batch and no open transaction, so those fields are -1 or 0.
             parts.append(ROW.pack(producer_id, epoch, -1, -1, 0, timestamp_ms, kind, -1))
             copied_until = own_row_at
     return snapshot_of([*parts, rows[copied_until:]])
@@ -139,7 +146,8 @@ def with_timestamp(snapshot: Buffer, now_ms: int) -> bytes:
 
     The rows of earlier batches keep their timestamps, unless those are later than `now_ms`.
     """
-    return snapshot_of(
-        ROW.pack(*batch, min(time_ms, now_ms) if kind == EARLIER_BATCH else now_ms, kind, begun)
-        for *batch, time_ms, kind, begun in ROW.iter_unpack(rows_of(snapshot))
-    )
+    rows: list[bytes] = []
+    for *leading_fields, old_ms, kind, txn_first_offset in ROW.iter_unpack(rows_of(snapshot)):
+        new_ms = min(old_ms, now_ms) if kind == EARLIER_BATCH else now_ms
+        rows.append(ROW.pack(*leading_fields, new_ms, kind, txn_first_offset))
+    return snapshot_of(rows)

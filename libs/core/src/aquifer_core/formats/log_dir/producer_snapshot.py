@@ -107,6 +107,7 @@ def decode_producers(data: Buffer) -> list[StoredProducer]:
     """
     entries = [ProducerSnapshotEntry(*values) for values in ROW.iter_unpack(rows_of(data))]
     producers: list[StoredProducer] = []
+    # These two collect a producer's supplementary entries until its own entry, which comes last.
     earlier: list[StoredBatch] = []
     committed: bool | None = None
     for entry, next_entry in zip_longest(entries, entries[1:]):
@@ -137,15 +138,16 @@ def encode_producers(producers: Iterable[StoredProducer]) -> bytes:
 
 
 def encode_fields(producers: Iterable[ProducerFields]) -> bytes:
-    """Encode a snapshot with supplementary entries from tuples, at a third of `encode_producers`' cost.
+    """Encode a snapshot from plain tuples, which costs a third as much as `encode_producers`.
 
-    Each producer is the fields of its own entry, its earlier batches, and the outcome of its open
-    transaction or None.
+    Each tuple has the fields of a producer's own entry, the producer's earlier batches, and whether
+    its open transaction commits (None if unknown). The last two become supplementary entries.
     """
     packed, pack = [], ROW.pack
     for own, earlier_batches, committed in producers:
         producer_id, epoch, _, _, _, own_ms, _, _ = own
-        # Kafka drops expired entries one by one, so a supplement must not outlive the producer's own entry.
+        # Kafka expires each entry by its own timestamp. A supplementary entry must not outlive the
+        # producer's own entry, so its timestamp is capped at `own_ms`.
         for sequence, offset, delta, time_ms in earlier_batches:
             capped_ms = time_ms if time_ms < own_ms else own_ms
             packed.append(
@@ -153,6 +155,7 @@ def encode_fields(producers: Iterable[ProducerFields]) -> bytes:
             )
         if committed is not None:
             kind = COMMITTED if committed else ABORTED
+            # An outcome entry has no batch and no open transaction, so those fields are -1 or 0.
             packed.append(pack(producer_id, epoch, -1, -1, 0, own_ms, kind, -1))
         packed.append(pack(*own))
     return snapshot_of(packed)
