@@ -158,7 +158,7 @@ def _with_end(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
             losses.remove(falls[-1])
         losses.append(Loss(move, surviving_end, committed_end, lost_epoch, start))
         if known.leader_epoch < seen.leader_epoch:
-            # Remember where the old epoch ends, so that a later audit notices if an old disk returns.
+            # Remember where the old epoch ends, so that a later audit notices an old disk's return.
             divergence = Divergence(known.leader_epoch, seen.end_of(known.leader_epoch))
         if surviving_end < start:
             # The log fell below its declared start, so new records can take offsets below it.

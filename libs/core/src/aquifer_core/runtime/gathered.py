@@ -119,9 +119,9 @@ class RequestBatcher[Q, A]:
             try:
                 return await self._send(question, group)
             finally:
-                # If this caller is cancelled, `_send` returns its group to the queue. With no leader
-                # left, those requests would wait forever. So this caller briefly becomes a leader
-                # again, in order to hand the leadership to the first of them.
+                # If this caller is cancelled, `_send` returns its group to the queue. With no
+                # leader left, those requests would wait forever. So this caller briefly becomes a
+                # leader again, in order to hand the leadership to the first of them.
                 if not self._leaders:
                     self._leaders += 1
                     self._hand_over()

@@ -66,7 +66,7 @@ def format_login_module(name: str, options: Mapping[str, str]) -> str:
 
 
 def _add_omitted_tokens(tokens: list[str]) -> None:
-    """Adds the module's name, its flag and the final semicolon to the tokens, if they are missing."""
+    """Adds the module's name, its flag and the final semicolon, if the tokens lack them."""
     if "=" in tokens:
         tokens_before_options = tokens.index("=") - 1
         if tokens_before_options == 0:

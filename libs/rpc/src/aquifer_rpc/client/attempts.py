@@ -144,12 +144,12 @@ class Attempts:
                 decoded = type(cancellation)(
                     f"gave up on {endpoint.target}: {endpoint.cause}", reason=cancellation.reason
                 )
-        # The process must learn if the server has refused its cluster identity or database position.
+        # The process must learn of a refusal of its cluster identity or database position.
         self._membership.failed(decoded)
         return decoded
 
     def _report_to_monitor(self, endpoint: Endpoint, error: AquiferError) -> None:
-        """Lowers the endpoint's health if the error says that it is unreachable, not ready or slow."""
+        """Lowers the endpoint's health if it was unreachable, not ready or slow."""
         waited_s = time.monotonic() - self._attempt_started_s
         if error.reason in (ErrorReason.PEER_UNAVAILABLE, ErrorReason.NOT_READY):
             has_responded = error.reason is ErrorReason.NOT_READY

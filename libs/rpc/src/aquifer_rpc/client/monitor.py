@@ -159,7 +159,7 @@ class Monitor:
     async def _examine(self, endpoint: Endpoint) -> None:
         """Probes an endpoint and records its health. Tries a new connection if the probe is unanswered.
 
-        `endpoint.slowness` multiplies the patience. It doubles each time that the endpoint is judged
+        `endpoint.slowness` multiplies the patience. It doubles whenever the endpoint is judged
         silent but then answers. It returns to 1 when `_SLOW_FOR_S` have passed since the last late
         answer, whose time is `endpoint.slow_s`.
         """
@@ -228,8 +228,8 @@ class Monitor:
                 if probe_task.done() or not (is_alive or has_patience):
                     return
                 if is_alive and tick % 2:
-                    # A server that hears nothing sends a keepalive ping, which would time out behind
-                    # the server's own data. A further probe at every second tick prevents the ping.
+                    # A server that hears nothing sends a keepalive ping, which would time out
+                    # behind the server's own data. A probe at every second tick prevents the ping.
                     repeated_probes.append(self._probe(endpoint, endpoint.channel))
                 step_s = min(patience_left_s, _TICK_S) if has_patience else _TICK_S
                 await _wait(step_s, probe_task)

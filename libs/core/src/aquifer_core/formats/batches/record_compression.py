@@ -59,7 +59,7 @@ def _lz4_pieces(data: bytes, level: int | None) -> Iterator[bytes]:
     """
     yield _LZ4_HEADER
     for at in range(0, len(data), _LZ4_BLOCK_BYTES):
-        # cramjam's `compress_block` ignores the level. So each block is compressed as a whole frame,
+        # cramjam's `compress_block` ignores the level. So each block is compressed as a frame,
         # and the frame's header and trailer are then cut off.
         compressor = cramjam.lz4.Compressor(level=level, content_checksum=False, block_linked=False)
         compressor.compress(data[at : at + _LZ4_BLOCK_BYTES])

@@ -74,7 +74,7 @@ class BatchFilter:
         self._new_horizon_ms = min(now_ms + delete_retention_ms, _LONG_MAX // 2)
         # Key -> its latest offset. `index` replaces this empty map.
         self._latest = OffsetMap(0, 0)
-        # The producers whose current transaction has a batch that survives, so its marker must stay.
+        # The producers whose current transaction has a surviving batch, so its marker must stay.
         self._producers_with_kept_data: set[int] = set()
 
     def index(self, batches: Iterable[RecordBatch], start_offset: int, max_bytes: int) -> None:
@@ -100,7 +100,7 @@ class BatchFilter:
                     return
 
     def note_records(self, batch: RecordBatch) -> bool:
-        """Raises `last_batch_offset` to a batch with committed records; returns False for any other.
+        """Returns whether a batch has committed records, and if so updates `last_batch_offset`.
 
         The log's last committed record never expires. Once the filter has seen a later batch, it
         knows that the tombstones of earlier batches may expire.
@@ -251,15 +251,15 @@ def _records(batch: RecordBatch) -> Iterator[tuple[int, int, bytes | None, bool,
             offset_delta, at = read_varint(data, tail_at)
             key_size, at = read_varint(data, at)
             key = None if key_size < 0 else data[at : (at := at + key_size)]
-            # The value must begin within the record, and offsets must rise within the batch's range.
+            # The value must begin within the record, and offsets must rise within the batch.
             if not (at < end and previous_offset_delta < offset_delta <= last_offset_delta):
                 raise CorruptRecordError(f"{batch!r} has a malformed record")
             previous_offset_delta = offset_delta
             timestamp_ms = (
                 batch.max_timestamp_ms if is_append_time else as_int64(base_ms + delta_ms)
             )
-            # `data[at]` begins the value's length. Its lowest bit is the sign, and a negative length
-            # means a null value.
+            # `data[at]` begins the value's length. Its lowest bit is the sign, and a negative
+            # length means a null value.
             yield (
                 base_offset + offset_delta,
                 timestamp_ms,

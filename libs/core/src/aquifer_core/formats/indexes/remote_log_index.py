@@ -89,7 +89,7 @@ class RemoteLogIndex:
         self._last_offsets = [entry.last_offset for entry in self.entries]
         # The position in the original log at which each chunk ends.
         self._ends = list(accumulate(entry.data_length_bytes for entry in self.entries))
-        # The largest timestamp up to each chunk. A running maximum is sorted, so it can be bisected.
+        # The largest timestamp up to each chunk. This list is sorted, so it can be bisected.
         self._max_timestamps_ms = list(
             accumulate((entry.last_timestamp_ms for entry in self.entries), max)
         )

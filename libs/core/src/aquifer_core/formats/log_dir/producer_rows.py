@@ -80,8 +80,8 @@ def split_producers(snapshot: bytes) -> Iterator[tuple[int, bytes, int, int]]:
     start = end = _HEADER.size
     for producer_id, timestamp_ms, kind, first_offset in SUMMARY.iter_unpack(rows_of(snapshot)):
         end += ROW_BYTES
-        # A row is supplementary if it has one of the three kinds, which are consecutive numbers, and
-        # if the next row, at `end`, begins with the same producer id.
+        # A row is supplementary if it has one of the three kinds, which are consecutive numbers,
+        # and if the next row, at `end`, begins with the same producer id.
         is_supplementary = ABORTED <= kind <= EARLIER_BATCH and snapshot.startswith(
             snapshot[start : start + _ID_BYTES], end
         )
@@ -103,9 +103,9 @@ def open_transactions(snapshot: Buffer) -> list[tuple[int, int, int, bool | None
         CorruptIndexError: The snapshot is corrupt.
     """
     rows, found = rows_of(snapshot), []
-    # A row's last 8 bytes are its open transaction's first offset, or -1 if it has none. The highest
-    # of these bytes is 0xFF for -1, and 0 for every offset below 2^56. `sign_bytes` has that byte of
-    # every row, so each 0 in it marks a row with an open transaction.
+    # A row's last 8 bytes are its open transaction's first offset, or -1 if it has none. The
+    # highest of these bytes is 0xFF for -1, and 0 for every offset below 2^56. `sign_bytes` has
+    # that byte of every row, so each 0 in it marks a row with an open transaction.
     sign_bytes, row_index = bytes(rows[ROW_BYTES - 8 :: ROW_BYTES]), -1
     while (row_index := sign_bytes.find(0, row_index + 1)) >= 0:
         producer_id, _, _, first_offset = SUMMARY.unpack_from(rows, row_index * ROW_BYTES)
