@@ -58,13 +58,13 @@ class ManifestWriter:
         self._storage = StorageServiceClient(storage)
         self._clock = clock
         self._interval_s = interval_s
-        self._due_s = 0.0
-        self._cleanup_due_s = 0.0
-        self._last_settled = ("", 0)
-        self._rewrite_due_s = 0.0
+        self._due_s = 0.0  # When to export again, even if the cluster metadata has not changed.
+        self._cleanup_due_s = 0.0  # When to delete obsolete hand-overs again.
+        self._last_settled = ("", 0)  # The cluster id and `settled_version` of the last cleanup.
+        self._rewrite_due_s = 0.0  # When to store even an unchanged manifest again.
         self._cluster_id = ""
-        self._exported_revision: int | None = None
-        self._used_percent = 0
+        self._exported_revision: int | None = None  # The metadata's revision at the last write.
+        self._used_percent = 0  # The last manifest's size, as a share of the limit.
         self._writing = asyncio.Lock()
         self._successful_writes = 0
         self._last_export = _Export(0, -math.inf)
@@ -95,15 +95,16 @@ class ManifestWriter:
         """
         now_s = self._clock.monotonic_s()
         state = await self._metadata.describe_recovery()
-        if state.manifest_sequence != self._last_export.sequence:
+        if state.manifest_sequence != self._last_export.sequence:  # Another writer has exported.
             self._last_export = _Export(state.manifest_sequence, now_s)
         self._cluster_id = state.cluster_id
         is_changed = state.revision != self._exported_revision
         if is_changed or now_s >= self._due_s:
             async with self._writing:
-                due_s = await self._write(state.cluster_id, may_wait=not is_changed)
+                # `_write` returns a time if it leaves the work to another writer until then.
+                takeover_s = await self._write(state.cluster_id, may_wait=not is_changed)
             self._exported_revision = state.revision
-            self._due_s = due_s or now_s + self._interval_s
+            self._due_s = takeover_s or now_s + self._interval_s
 
     async def write_now(self) -> None:
         """Returns once the bucket has a manifest with every change that was made before the call.
@@ -131,12 +132,13 @@ class ManifestWriter:
     async def _write(self, cluster_id: str, *, may_wait: bool) -> float | None:
         """Exports the manifest and stores it, unless the bucket's newest one is up to date.
 
-        With `may_wait`, nothing is exported while another writer's recent export is in the bucket.
-        The result is then the time at which to check again, and otherwise None.
+        With `may_wait`, this writer stands by while the bucket has a recent manifest from another
+        writer. It then exports nothing, and returns the time at which it should take over. In all
+        other cases it returns None.
         """
         listing = await self._storage.list_manifests()
         if listing.read_only:
-            # This is the rehearsal of a recovery: the newer manifests are the running cluster's.
+            # A recovery is being rehearsed. The bucket's manifests belong to the running cluster.
             return None
         stored_sequence = max(
             (
@@ -150,7 +152,7 @@ class ManifestWriter:
         takeover_s = last_export.seen_s + self._interval_s * _STANDBY_INTERVALS
         if may_wait and stored_sequence == last_export.sequence and now_s < takeover_s:
             return takeover_s
-        if not stored_sequence:
+        if not stored_sequence:  # The bucket has no manifest of this cluster yet.
             await self._admit(cluster_id, store_is_used=bool(listing.manifests))
         exported = await export_manifest(
             self._metadata, cluster_id, stored_sequence, skip_unchanged=now_s < self._rewrite_due_s
@@ -158,37 +160,41 @@ class ManifestWriter:
         if exported is None:
             return None
         header, data = exported
-        self._last_export, self._used_percent = (
-            _Export(header.sequence, -math.inf),
-            header.used_percent,
-        )
+        self._last_export = _Export(header.sequence, -math.inf)
+        self._used_percent = header.used_percent
+        # There is no data if the manifest is unchanged, or if it is too large.
         if data:
             await self._put(cluster_id, exported)
             self._rewrite_due_s = now_s + _REWRITE_INTERVAL_S
         elif not header.is_unchanged:
             logger.error("cluster_manifest_too_large", used_percent=header.used_percent)
-        self._successful_writes += bool(data or header.is_unchanged)
+        if data or header.is_unchanged:
+            self._successful_writes += 1
         if header.settled_version and self._clock.monotonic_s() >= self._cleanup_due_s:
             await self._delete_hand_overs(cluster_id, header.settled_version)
         return None
 
     async def _delete_hand_overs(self, cluster_id: str, settled_version: int) -> None:
-        """Deletes the conversions' hand-over objects that were already obsolete one cleanup interval ago.
+        """Deletes the hand-over objects that were already obsolete at the previous cleanup.
 
-        The delay is needed because a replica of the bucket may receive a deletion before the manifest that allows it.
+        The stored manifest makes the hand-overs up to `settled_version` obsolete. They are deleted
+        one cleanup later, because a replica of the bucket may receive a deletion before it receives
+        that manifest.
         """
         self._cleanup_due_s = self._clock.monotonic_s() + _CLEANUP_INTERVAL_S
-        (earlier_id, earlier_version), self._last_settled = (
-            self._last_settled,
-            (cluster_id, settled_version),
-        )
+        earlier_id, earlier_version = self._last_settled
+        self._last_settled = (cluster_id, settled_version)
         if earlier_id == cluster_id:
             await self._storage.delete_hand_overs(
                 cluster_id=cluster_id, until_version=min(earlier_version, settled_version)
             )
 
     async def _put(self, cluster_id: str, exported: ExportedManifest) -> None:
-        """Uploads an exported manifest, after waiting for the journal's mirror to reach it."""
+        """Uploads an exported manifest.
+
+        It first waits until the journal's mirror has the transaction markers on which the
+        manifest's group offsets depend.
+        """
         header, data = exported
         mirror = GrpcJournalMirror(self._storage.channel, cluster_id)
         await exported.await_mirror(mirror.objects, self._clock)
@@ -205,9 +211,9 @@ class ManifestWriter:
     async def _admit(self, cluster_id: str, *, store_is_used: bool) -> None:
         """Has the metadata service admit a new cluster to the object store.
 
-        The storage service normally does that when it verifies its store. This is done on behalf of
-        one that cannot, because it has no metadata endpoint. `store_is_used` says whether the store
-        already has manifests.
+        The storage service normally asks for the admission when it verifies its store. A storage
+        service without a metadata endpoint cannot ask, so the manager asks instead.
+        `store_is_used` says whether the store already has manifests.
         """
         if (await self._metadata.describe_owner()).is_new:
             storage = await self._storage.get_capabilities()

@@ -61,7 +61,8 @@ class OtelTelemetry:
 
     def count(self, name: str, value: int, topic: str) -> None:
         _COUNTERS[name].add(value, topic)
-        # `increase()` does not see a series that begins at 1.
+        # The topic's error counters are started at 0, because Prometheus's `increase()` would miss
+        # the first error in a series that begins at 1.
         for errors in _ERRORS:
             errors.add(0, topic)
 

@@ -65,7 +65,7 @@ from aquifer_manager.domain.partitions.view import CopyLag
 from aquifer_manager.domain.ports import IndexSource
 from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
-from aquifer_manager.domain.remote_log_manager import RemoteLogManager
+from aquifer_manager.domain.remote_log_manager import ManagerParts, RemoteLogManager
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.domain.scheduling.tasks import TaskHealth, TaskState, TaskType
 from aquifer_manager.domain.wal_epochs import EpochCollector
@@ -150,9 +150,10 @@ class Manager:
         return self._remote_indexes.behind
 
     async def _start(self, stack: AsyncExitStack) -> None:
-        # This builds all components, starts their background loops, and finally starts the server.
-        # `stack` closes them in reverse order. The cluster manifest, WAL deletion, audits and links
-        # run only with Aquifer's own metadata and storage services.
+        """Builds all components, starts their background loops, and finally starts the server.
+
+        `stack` closes them in reverse order.
+        """
         settings = self._settings
         roles = {"STORAGE": self._storage, "METADATA": self._metadata}
         _require_endpoints(settings, [name for name, given in roles.items() if given is None])
@@ -233,6 +234,32 @@ class Manager:
             self._servicer(storage, metadata, indexes, remote_indexes, pool),
         )
         observe(self)
+        await self._start_tiering(stack, parts, failures, metadata)
+        if channels:
+            assert require_store is not None
+            await self._start_cluster_work(
+                stack,
+                channels,
+                parts=parts,
+                factory=factory,
+                brokers=brokers,
+                metadata=metadata,
+                storage=storage,
+                require_store=require_store,
+            )
+        await stack.enter_async_context(
+            serving(self.server, "manager", channels[0] if channels else None, self._identity.peers)
+        )
+
+    async def _start_tiering(
+        self,
+        stack: AsyncExitStack,
+        parts: ManagerParts,
+        failures: DeletionFailures,
+        metadata: RemoteLogMetadataManager,
+    ) -> None:
+        """Starts the scheduler of the partitions' tasks, and the periodic loops that support it."""
+        settings = self._settings
         await stack.enter_async_context(parts.scheduler)
         task_interval_s = settings.task_interval_ms / 1000
         for name, body, interval_s in (
@@ -242,7 +269,7 @@ class Manager:
             ("idle tasks", parts.scheduler.sweep, task_interval_s),
             # Refresh before the cached pauses become too stale for runs to start.
             ("pauses", parts.pauses.refresh, task_interval_s * _PAUSES_REFRESH_SHARE),
-            ("remote indexes", remote_indexes.update, 1.0),
+            ("remote indexes", self._remote_indexes.update, 1.0),
             ("logs", parts.observer.observe, settings.observe_interval_ms / 1000),
         ):
             await stack.enter_async_context(self._loop(name, body, interval_s))
@@ -258,58 +285,74 @@ class Manager:
                     lambda: parts.registry.version,
                 )
             )
-        if channels:
-            metadata_channel, storage_channel = channels
-            manifests = await self._start_manifest_writer(stack, channels)
-            wal = WalFileManager(
-                GrpcWalCatalog(metadata_channel),
-                store_of=partial(GrpcWalStore, storage_channel),
-                brokers=parts.registry.brokers,
-                reports=lambda address, led_partitions: brokers.logs_at(address).wal_reports(
-                    led_partitions
-                ),
-            )
-            late_files = LateWalFiles(metadata_channel, partial(GrpcWalStore, storage_channel))
-            epochs = EpochCollector(
-                GrpcJournalStore(metadata_channel).epoch_use,
-                late_files.files_of,
-                partial(GrpcJournalMirror, storage_channel),
-                clock=self._clock,
-                scan_interval_s=settings.wal_scan_interval_ms / 1000,
-            )
-            audits = await self._start_audits(
-                stack,
-                Surveyor(metadata_channel, metadata, brokers.connect, storage_channel),
-                metadata_channel,
-                (
-                    manifests.findings,
-                    wal.deletions.findings,
-                    epochs.deletions.findings,
-                    epochs.mirror_deletions.findings,
-                    late_files.findings,
-                ),
-            )
-            await self._start_wal(stack, wal, epochs)
-            await self._start_rolls(stack, AwaitedRolls(metadata_channel, parts.registry, brokers))
-            assert require_store is not None
-            link_parts = LinkParts(
-                channels=(metadata_channel, storage_channel),
-                metadata=metadata,
-                storage=storage,
-                history=await _link_history(settings, stack) or (metadata, storage),
-                deletion=factory.deletion,
-                scratch=factory.scratch_file,
-                require_store=require_store,
-                write_manifest=manifests.write_now,
-                audited_loss=audits.loss_in,
-                clock=clock,
-                telemetry=self._telemetry,
-                retention=factory.overrides,
-            )
-            parts.scheduler.gives_way = (await self._start_links(stack, link_parts)).is_hurried
-        await stack.enter_async_context(
-            serving(self.server, "manager", channels[0] if channels else None, self._identity.peers)
+
+    async def _start_cluster_work(
+        self,
+        stack: AsyncExitStack,
+        channels: list[Channel],
+        *,
+        parts: ManagerParts,
+        factory: PartsFactory,
+        brokers: GrpcBrokerConnections,
+        metadata: RemoteLogMetadataManager,
+        storage: RemoteStorageManager,
+        require_store: Callable[[], Awaitable[None]],
+    ) -> None:
+        """Starts the work that needs Aquifer's own metadata and storage services.
+
+        That is the cluster manifest, audits, WAL deletion, segment rolls for restores from the
+        trash, and links.
+        """
+        metadata_channel, storage_channel = channels
+        manifests = await self._start_manifest_writer(stack, channels)
+        # `wal` deletes the WAL files of leader-based topics, and `epochs` those of coordinated ones.
+        wal = WalFileManager(
+            GrpcWalCatalog(metadata_channel),
+            store_of=partial(GrpcWalStore, storage_channel),
+            brokers=parts.registry.brokers,
+            reports=lambda address, led_partitions: brokers.logs_at(address).wal_reports(
+                led_partitions
+            ),
         )
+        late_files = LateWalFiles(metadata_channel, partial(GrpcWalStore, storage_channel))
+        epochs = EpochCollector(
+            GrpcJournalStore(metadata_channel).epoch_use,
+            late_files.files_of,
+            partial(GrpcJournalMirror, storage_channel),
+            clock=self._clock,
+            scan_interval_s=self._settings.wal_scan_interval_ms / 1000,
+        )
+        audits = await self._start_audits(
+            stack,
+            Surveyor(metadata_channel, metadata, brokers.connect, storage_channel),
+            metadata_channel,
+            (
+                manifests.findings,
+                wal.deletions.findings,
+                epochs.deletions.findings,
+                epochs.mirror_deletions.findings,
+                late_files.findings,
+            ),
+        )
+        await self._start_wal(stack, wal, epochs)
+        await self._start_rolls(stack, AwaitedRolls(metadata_channel, parts.registry, brokers))
+        link_parts = LinkParts(
+            channels=(metadata_channel, storage_channel),
+            metadata=metadata,
+            storage=storage,
+            history=await _link_history(self._settings, stack) or (metadata, storage),
+            deletion=factory.deletion,
+            scratch=factory.scratch_file,
+            require_store=require_store,
+            write_manifest=manifests.write_now,
+            audited_loss=audits.loss_in,
+            clock=self._clock,
+            telemetry=self._telemetry,
+            retention=factory.overrides,
+        )
+        links = await self._start_links(stack, link_parts)
+        # A partition's periodic tasks wait while a link's promotion is waiting for the partition.
+        parts.scheduler.gives_way = links.is_hurried
 
     async def _start_links(self, stack: AsyncExitStack, parts: LinkParts) -> Links:
         links = await stack.enter_async_context(Links(parts))
@@ -319,8 +362,8 @@ class Manager:
     async def _check_clock(self, stack: AsyncExitStack) -> Clock:
         """Starts checking the clock against the metadata service's, and returns the clock to use.
 
-        Nothing expires until the service has told the time. Other metadata plugins tell no time, so
-        the clock stays unchecked with them.
+        With the checked clock, no data expires until the service has reported its time. Other
+        metadata plugins do not report a time, so the local clock is used unchecked with them.
         """
         if self._metadata or not self._settings.metadata.is_grpc:
             logger.info("clock_check_disabled", requires="the metadata service")

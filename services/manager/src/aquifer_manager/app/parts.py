@@ -82,9 +82,12 @@ class PartsFactory:
         declare_starts: DeclareStarts | None = None,
         find_kept_start: FindKeptStart | None = None,
     ) -> None:
-        """`require_store` raises if storage uses the wrong store.
+        """Creates the shared components. The last three arguments need Aquifer's own services.
 
-        `declare_starts` tells the audit which log starts retention raises.
+        Args:
+            require_store: Raises if storage uses the wrong store.
+            declare_starts: Tells the audit that retention is raising log starts.
+            find_kept_start: Returns the offset from which the trash keeps a partition's records.
         """
         self._settings = settings
         self._storage = storage
@@ -269,6 +272,7 @@ class PartsFactory:
             on_asked=self._brokers.forget_answers,
             gate=self._pauses,
         )
+        # An idle task is woken when its log changes, or when another task finds work for it.
         self._observer.on_change = scheduler.activate
         self._logs.activate = lambda key: scheduler.activate([key])
         self._uploads.watch(
@@ -281,6 +285,7 @@ class PartsFactory:
             scheduler.due_within,
             clock=self._clock,
             horizon_s=_LOOK_AHEAD_S,
+            # A copy run asks for one segment more than it copies, to learn whether work remains.
             copy_max_segments=self._settings.copy_segments_per_run + 1,
         )
         self._brokers.expect(expected.at)

@@ -79,6 +79,7 @@ class Audits:
         self._others = others
         self._clock = clock
         self._last: AuditReport | None = None
+        # By topic name: the last audit's finding about lost or unreadable records.
         self._losses: Mapping[str, Finding] = {}
         # Concurrent callers share an audit. Each passes whether it needs a full survey.
         self._runs: RequestBatcher[bool, AuditReport] = RequestBatcher(
@@ -98,16 +99,12 @@ class Audits:
         if topic:
             return await self._audit(topic, partial(self._survey, topic))
         last = self._last
-        is_current = (
-            last
-            and self._clock.monotonic_s() - last.started_s
-            < _CURRENT_FOR_INTERVALS * AUDIT_INTERVAL_S
-        )
-        return (
-            last
-            if last and is_current and last.partitions > _SMALL_CLUSTER
-            else await self._runs.answer(not last or last.partitions <= _SMALL_CLUSTER)
-        )
+        if last is not None and last.partitions > _SMALL_CLUSTER:
+            age_s = self._clock.monotonic_s() - last.started_s
+            if age_s < _CURRENT_FOR_INTERVALS * AUDIT_INTERVAL_S:
+                return last
+        needs_full_survey = last is None or last.partitions <= _SMALL_CLUSTER
+        return await self._runs.answer(needs_full_survey)
 
     def loss_in(self, topic: str, since_s: float) -> Finding | None:
         """Returns the last audit's finding about lost or unreadable records of a topic, or None.
@@ -144,16 +141,18 @@ class Audits:
     async def _audit(self, topic: str, run_survey: Callable[[], Awaitable[Survey]]) -> AuditReport:
         """Audits one topic, or the cluster if `topic` is empty, with the surveys of `run_survey`.
 
-        Offsets count as missing only if two surveys lack them, because retention runs during a
-        survey.
+        Retention may delete offsets during a survey, which makes them look missing. A survey that
+        finds missing offsets is therefore repeated, and only those that both surveys lack count.
         """
         started_s = self._clock.monotonic_s()
         survey = await run_survey()
         if failed := await asyncio.to_thread(_failures, survey):
-            failed_again = await asyncio.to_thread(_failures, survey := await run_survey())
+            survey = await run_survey()
+            failed_again = await asyncio.to_thread(_failures, survey)
             failed = {
                 where: Unaccounted(
-                    *map(_intersection, unaccounted, failed_again[where], strict=True)
+                    _intersection(unaccounted.lost, failed_again[where].lost),
+                    _intersection(unaccounted.unjournaled, failed_again[where].unjournaled),
                 )
                 for where, unaccounted in failed.items()
                 if where in failed_again

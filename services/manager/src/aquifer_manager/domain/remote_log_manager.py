@@ -125,12 +125,13 @@ class RemoteLogManager:
             RemoteResourceNotFoundError: not registered here (BROKER_NOT_FOUND).
             InvalidRequestError: see `Registry.check_room`.
         """
-        self._registry.broker(broker_id, incarnation)
+        self._registry.broker(broker_id, incarnation)  # It raises unless the broker is registered.
         self._registry.check_room({role.topic_id_partition for role in (*leaders, *followers)})
         changed = self._registry.follow(broker_id, followers)
         newly_led = self._registry.lead(broker_id, leaders)
         changed |= newly_led
         self._reschedule(changed)
+        # Iterating over `changed` gives the order in which the tasks were just scheduled.
         self._new_leaders.add(broker_id, (tip for tip in changed if tip in newly_led))
         self._observer.add(newly_led)
         # Reset the backoff left by a previous or fenced leader.
@@ -179,8 +180,8 @@ class RemoteLogManager:
     ) -> None:
         """Handles a leader's DeleteRecords: queues its new log start for metadata, and triggers expiration.
 
-        The log start is ignored unless `leader_epoch` is the registered leader's. This waits for
-        neither step.
+        The log start is ignored unless `leader_epoch` is the registered leader's. Both steps run in
+        the background.
         """
         leader = self._registry.observed_leader(tip)
         if log_start_offset > 0 and leader is not None and leader.leader_epoch == leader_epoch:
@@ -227,10 +228,10 @@ class RemoteLogManager:
         if dry_run:
             return await self._expiration.dry_run(TaskKey(tip, kind))
         keys = [key for key in self._registry.tasks(tip) if key.type is kind]
-        # Each follower has a task of its own. If the registry has none, the plain key is tried.
-        outcomes = [
-            await self._scheduler.run_now(key) for key in sorted(keys) or [TaskKey(tip, kind)]
-        ]
+        # There are several keys only for followers, each of which has its own task. A task that the
+        # registry does not list, such as a partition's deletion, may still be in the scheduler.
+        keys = sorted(keys) or [TaskKey(tip, kind)]
+        outcomes = [await self._scheduler.run_now(key) for key in keys]
         return TaskOutcome(
             actions=tuple(action for outcome in outcomes for action in outcome.actions),
             more_work=any(outcome.more_work for outcome in outcomes),
@@ -317,6 +318,7 @@ class RemoteLogManager:
         seen: dict[TopicIdPartition, PartitionView] = {}
         while True:
             changed = []
+            # Forget the partitions that have been removed.
             seen = {tip: view for tip, view in seen.items() if self._registry.get(tip)}
             for number, view in enumerate(self.list_partitions(topic), 1):
                 if number % _VIEWS_AT_A_TIME == 0:

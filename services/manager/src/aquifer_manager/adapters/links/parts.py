@@ -62,11 +62,13 @@ class LinkContext:
 
     Attributes:
         link, patterns: The definition; empty until it has been read.
-        extents: Reads the bounds of a copy, in one request with those that others ask for meanwhile.
-        finishes: Marks uploaded segments as finished, also in shared requests.
+        extents: Reads which offsets of a partition have been copied to this cluster. Concurrent
+            calls share one request.
+        finishes: Marks uploaded segments as finished. Concurrent calls share one request.
         uploads: Limits the uploads that run at once.
+        quota: Limits the bytes per second that are read from the source.
         overridden: The keys among `FOREIGN_DEFAULTS` that this manager or a broker sets.
-        reaches_source: The last look at the source has succeeded.
+        reaches_source: The last reading of the source's topics and offsets has succeeded.
         enforces_acls: This cluster denies what no ACL allows.
         guards_protected, withholding_brokers: As in `SyncLinkResponse`.
         delay_ms: The time between two segments of a partition that has caught up.
@@ -91,8 +93,11 @@ class LinkContext:
         self.uploads: Final = asyncio.Semaphore(_UPLOADS)
         self.quota: Final = ByteQuota(None, reason=ErrorReason.COPY_QUOTA, clock=parts.clock)
         self.link, self.patterns = pb.Link(), LinkPatterns("")
-        own = {REMOTE_MINUTES: parts.retention.minutes, REMOTE_BYTES: parts.retention.size_bytes}
-        self.overridden: Final = {key for key, value in own.items() if value is not None}
+        retention = {
+            REMOTE_MINUTES: parts.retention.minutes,
+            REMOTE_BYTES: parts.retention.size_bytes,
+        }
+        self.overridden: Final = {key for key, value in retention.items() if value is not None}
         self.reaches_source = self.enforces_acls = self.guards_protected = False
         self.withholding_brokers: Sequence[int] = ()
         self.delay_ms = 0

@@ -99,7 +99,9 @@ class Promotion:
     async def advance(
         self, source: Source | None, others: Sequence[Item], at_ms: int
     ) -> list[Item]:
-        """Seals the topics if it may, and otherwise returns what it waits for. Call it after each look at the source.
+        """Seals the topics if nothing stands in the way, and otherwise returns the open items.
+
+        Call it after each look at the source. It also updates `is_ripe` and `review`.
 
         Args:
             source: None if the look has failed.
@@ -112,18 +114,22 @@ class Promotion:
             return [
                 Item(Check.LINK, f"the link has no copy of {min(gone)!r}", "name the other topics")
             ]
-        if self.request.only_copies:
+        if self.request.only_copies:  # A request to catch up seals nothing.
             items = shortlist([*others, *self._catch_up_items(chosen, at_ms)])
             self.review = pb.Review(items=map(item_to_pb, items))
             return items
         others = shortlist(others, self.request.accepted)
         if self.request.force and chosen and not self.is_dry_run:
             return await self._force(chosen, others, has_source=source is not None)
+
         late = await self._late_writes(source, chosen) if self.request.expects_no_writes else []
-        items = [*late, *items_of(chosen), *self._undescribed_items(source, at_ms)]
-        self.is_ripe = not items or self.is_dry_run
+        log_items = [*late, *items_of(chosen), *self._undescribed_items(source, at_ms)]
+        self.is_ripe = not log_items or self.is_dry_run
+        # These topics are already promoted, but the source has records that were never copied.
         stranded = [row for row in self._topics.watched(self.names) if row.lag]
-        items = shortlist([*others, *items])
+        items = shortlist([*others, *log_items])
+        # The operator gets a review once the result is conclusive: this look has read everything,
+        # or a late write blocks the promotion for good, or all topics are already promoted.
         if was_ripe or late or not chosen:
             self.review = pb.Review(
                 items=map(item_to_pb, items),
@@ -135,6 +141,9 @@ class Promotion:
             )
         if source is None or items or self.is_dry_run or not chosen:
             return items
+
+        # No item is open. Sealing still needs a look that has read the configs, groups and ACLs
+        # (`was_ripe`), no copying in progress, and two last checks of the logs.
         if not was_ripe or any(partition.is_busy for partition in _partitions(chosen)):
             return [passing("the source is read a last time")]
         if not (items := await _unfinished(chosen) or await self._look_again(source, chosen)):
@@ -150,11 +159,14 @@ class Promotion:
         """
         for copy in chosen:
             missing_offsets = 0
-            for one in copy.partitions:
-                if one.seen and one.seen_ms >= at_ms:
-                    self._first_ends.setdefault(one, one.seen.stable)
-                if one.extent and one in self._first_ends:
-                    missing_offsets += max(0, self._first_ends[one] - one.extent.end_offset)
+            for partition in copy.partitions:
+                # `seen` has the offsets at the source, and `extent` those that have been copied.
+                if partition.seen and partition.seen_ms >= at_ms:
+                    self._first_ends.setdefault(partition, partition.seen.stable)
+                if partition.extent and partition in self._first_ends:
+                    missing_offsets += max(
+                        0, self._first_ends[partition] - partition.extent.end_offset
+                    )
             if cause := copy.problem():
                 yield Item.of_failure(cause, Check.RECORDS).about(copy.name)
             elif not all(one.extent and one in self._first_ends for one in copy.partitions):
@@ -190,9 +202,11 @@ class Promotion:
         return running_producers([f"{where.topic}-{where.partition}" for where in late])
 
     def _undescribed_items(self, source: Source | None, at_ms: int) -> list[Item]:
-        """Returns an item for the promoted topics that the look at `at_ms` could not describe.
+        """Returns an item that names the promoted topics which the look at `at_ms` has missed.
 
-        It applies only if the source responds, and all requested topics are already promoted.
+        The link keeps watching a promoted topic at the source, to notice records that were left
+        behind. There is an item only if the source responds, and all requested topics are already
+        promoted.
         """
         rows = self._topics.watched(self.names) if source and not self.chosen else ()
         names = [row.name for row in rows if row.seen_ms < at_ms]
@@ -229,9 +243,12 @@ class Promotion:
     ) -> list[Item]:
         """Advances a forced promotion. Returns what it waits for, or nothing once it has sealed.
 
-        While the source responds, copying goes on for up to `_LAST_COPIES_MS`. The partitions are
-        then held, and cut off once their uploads have ended. `other_items` are the open items that
-        are not about the logs; the first is recorded as overridden.
+        While the source responds, copying goes on for up to `_LAST_COPIES_MS`. After that, no new
+        upload may start (`is_held`). Once the running uploads have ended, each partition is cut off
+        at its last copied offset, and the topics are sealed.
+
+        `other_items` are the open items that are not about the logs. The first of them is recorded
+        with each topic's losses, as an item that the operator has overridden.
         """
         is_early = self._context.clock.now_ms() - self._since_ms < _LAST_COPIES_MS
         behind = [
@@ -275,8 +292,10 @@ class Promotion:
             if (seen := partition.seen) is not None and seen.end > end
         ]
         progress, losses = copy.progress(), named("missing offsets", missing)
+        # If this manager has never seen the whole topic, the lag that was last reported is used.
         if not losses and not copy.seen_ms and progress.lag:
             losses.append(f"at least {progress.lag:,} offsets are missing")
+        # The source has not been read since the promotion was requested, so it may have more.
         if copy.seen_ms < self._since_ms:
             seen_at = datetime.fromtimestamp(progress.seen_ms // 1000, UTC).isoformat()
             losses.append(
@@ -284,6 +303,7 @@ class Promotion:
                 if progress.seen_ms
                 else "the source was never read, so any record may be missing"
             )
+        # Gaps are offsets that were copied and then lost here. Those below the log start are moot.
         lost = [
             f"{offsets_text(gap.offsets)} of partition {gap.partition}"
             for partition in copy.partitions

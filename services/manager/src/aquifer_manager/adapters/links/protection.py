@@ -36,16 +36,19 @@ class Protection:
         the result is empty, unless `anyway` is set.
         """
         clock = self._context.clock
-        if not topics or not (anyway or clock.monotonic_s() >= self._due_s):
+        if not topics:
+            return {}
+        if not anyway and clock.monotonic_s() < self._due_s:
             return {}
         try:
             acls = await list_acls(source)
         except PermissionDeniedError, InvalidRequestError:
-            return dict.fromkeys(topics, True)
+            return dict.fromkeys(topics, True)  # The ACLs are unknown, so protection is assumed.
         self._due_s = clock.monotonic_s() + len(acls or ()) * ACL_S
-        # `acls` is None without an authorizer, and a link with a `key_id` has a sealed login.
-        if acls is None or self._context.link.key_id:
-            return dict.fromkeys(topics, acls is not None)
+        if acls is None:  # The source has no authorizer.
+            return dict.fromkeys(topics, False)
+        if self._context.link.key_id:  # The link has a login, which is encrypted with this key.
+            return dict.fromkeys(topics, True)
         readable = await asyncio.to_thread(readable_by_all, acls, topics)
         # None stands for a topic without an ACL, for which the source's default decides.
         allowed_by_default = None in readable.values() and await may_allow_everyone(source, acls)

@@ -87,20 +87,24 @@ class SourceReader:
         configs: LinkedConfigs,
         fetched: Fetched | None = None,
     ) -> None:
+        """`fetched` has batches that were fetched in advance. Only the first `read` may use them."""
         self._fetched = fetched
         self._context = context
         self._source = source
         self._partition, self._stable = seen.partition, seen.stable
         self._configs = configs
         self._may_be_tiered = configs.is_tiered
+        # The source's tiered segment that is being read, and the last offset to read from it.
         self._segment: RemoteLogSegmentMetadata | None = None
         self._last_offset = -1
 
     async def read(self, offset: int, lowest_epoch: int) -> bytes | None:
         """Returns batches from the one that holds `offset`, or from the next one.
 
-        `lowest_epoch` is a known lower bound of their leader epochs. A read without such a batch is
-        repeated, with longer waits unless compaction may have emptied the end of the log.
+        `lowest_epoch` is a known lower bound of the batches' leader epochs.
+
+        A read that returns no batch is repeated with longer waits, because the source may be slow.
+        The waits stay short if the cause may be that compaction has emptied the end of the log.
 
         Returns:
             None if the source has throttled the link. Empty bytes if the source has shown that it
@@ -119,6 +123,7 @@ class SourceReader:
             )
             if data is None or has_offset(data, offset):
                 return data
+        # The rest of the log counts as empty if the source's newest record is not in it either.
         offsets = range(offset, self._stable)
         if may_be_empty and is_emptied(offsets, await self._source.newest_offset(self._partition)):
             return b""
@@ -172,7 +177,8 @@ class SourceReader:
             )
             self._segment = await metadata.remote_log_segment_metadata(where, epoch, offset)
             if self._segment is not None:
-                self._last_offset = min(self._segment.epoch_ranges()[epoch][1], epoch_end - 1)
+                _, last_offset_of_epoch = self._segment.epoch_ranges()[epoch]
+                self._last_offset = min(last_offset_of_epoch, epoch_end - 1)
         if self._segment is None:
             return b""
         try:

@@ -88,6 +88,7 @@ class LinkRunner:
         self._expiring = ExpiringOffsets(context)
         self._applications = Applications(context, self._topics, self._groups)
         self._settings = Settings(context)
+        # The link's fences in the database, and those that a cluster manifest already lists.
         self._fenced, self._stored_fences = set[str](), set[str]()
         self._denied = DeniedTopics(context)
         self._client_failure = Failure()
@@ -95,15 +96,15 @@ class LinkRunner:
         self._copiers: Copiers | None = None
         self._connections = AsyncExitStack()
         self._promotion: Promotion | None = None
-        self._version = 0
-        self._sealed_login = b""
-        self._report: pb.LinkReport | None = None
-        self._source_problem = self._groups_problem = self._access_problem = (
-            self._checks_problem
-        ) = ""
-        self._look_due_s = self._details_due_s = self._everything_due_s = (
-            self._report_due_s
-        ) = -math.inf
+        self._version = 0  # The version of the link's state that `_sync` has last applied.
+        self._sealed_login = b""  # The encrypted login for the source, if the link has one.
+        self._report: pb.LinkReport | None = None  # The report that the next `_sync` sends.
+        # The latest problem of each part of a round.
+        self._source_problem = self._groups_problem = ""
+        self._access_problem = self._checks_problem = ""
+        # When to look next, to read the details, to store even unchanged details, and to report.
+        self._look_due_s = self._details_due_s = -math.inf
+        self._everything_due_s = self._report_due_s = -math.inf
         self._looked_s = -math.inf
         self._loop = SupervisedLoop(
             "manager link", self._round, interval_s=_ROUND_S, backoff_max_s=2.0
@@ -130,13 +131,14 @@ class LinkRunner:
         try:
             await self._sync()
         except ConcurrentUpdateError:
-            # The next claim stops this runner.
+            # This manager does not hold the link. `Links.claim` will stop this runner.
             logger.info("link_not_held", link=self._context.run.name)
             return
         manifest_problem = await _problem_of(self._record())
         promotion, at_ms = self._promotion, self._context.clock.now_ms()
         is_look_due = self._context.clock.monotonic_s() >= self._look_due_s
         if promotion and promotion.is_uploading(self._context.clock.monotonic_s()):
+            # A look would only delay the promotion's queued uploads.
             await asyncio.sleep(_HURRIED_ROUND_S)
             self._loop.wake()
             return
@@ -146,56 +148,74 @@ class LinkRunner:
             self._looked_s = self._context.clock.monotonic_s()
             self._context.reaches_source = not self._source_problem
         # Blockers tell the operator's command what its promotion is waiting for.
-        blockers = (
-            [manifest_problem or "the promotion is stored in the bucket"] if topics.sealed else []
-        )
+        blockers: list[str] = []
+        if topics.sealed:  # Sealed topics become writable only once a manifest lists them.
+            blockers = [manifest_problem or "the promotion is stored in the bucket"]
         if promotion:
             items = await self._advance(promotion, at_ms)
-            blockers = blockers if blockers and not promotion.chosen else list(map(str, items))
+            waits_only_for_manifest = bool(blockers) and not promotion.chosen
+            if not waits_only_for_manifest:
+                blockers = list(map(str, items))
         if is_look_due or promotion:
             self._start_copies()
         if is_look_due or promotion or self._context.clock.monotonic_s() >= self._report_due_s:
             self._report = self._build_report(manifest_problem, blockers)
-        if promotion or topics.has_news:
-            topics.has_news = False
+        await self._hurry_next_round(promotion, blockers)
+
+    async def _hurry_next_round(self, promotion: Promotion | None, blockers: list[str]) -> None:
+        """Starts the next round early if a promotion is running, or a topic has changed.
+
+        A promotion gets a short pause between its rounds, unless it has just sealed its topics.
+        """
+        if promotion or self._topics.has_news:
+            self._topics.has_news = False
             has_sealed = promotion and promotion.chosen and not (promotion.is_dry_run or blockers)
             await asyncio.sleep(_HURRIED_ROUND_S if promotion and not has_sealed else 0)
             self._loop.wake()
 
     async def _sync(self) -> None:
-        """Sends the pending report to the metadata service, and applies the link's state from it.
-
-        A changed definition or login closes the connections. A change of the definition, the topics
-        or their partitions makes every reading due. A promotion is started or dropped to match the
-        operator's request.
-        """
+        """Sends the pending report to the metadata service, and applies the state that it returns."""
         context = self._context
         state = await context.service.sync_link(
             run=context.run, report=self._report, version=self._version
         )
         if state.HasField("link"):  # It is set only if the cluster metadata has changed.
-            if (state.link, state.sealed_properties) != (context.link, self._sealed_login):
-                await self._disconnect()
-                context.link, self._sealed_login = state.link, state.sealed_properties
-                context.patterns = LinkPatterns(
-                    state.link.topics, state.link.excluded_topics, state.link.groups
-                )
-                context.quota.set_rate(state.link.max_bytes_per_second or None)
-                self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
-            context.enforces_acls, self._fenced = state.enforces_acls, set(state.fenced)
-            context.guards_protected = state.guards_protected
-            context.withholding_brokers = list(state.withholding_brokers)
-            self._stored_fences &= self._fenced
-            partition_counts = {
-                copy.topic_id: len(copy.partitions) for copy in self._topics.copying.values()
-            }
-            self._topics.adopt(state)
-            if any(
-                partition_counts.get(copy.topic_id) != len(copy.partitions)
-                for copy in self._topics.copying.values()
-            ):
-                self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
+            await self._apply_metadata(state)
         self._version, self._report = state.version, None
+        await self._match_promotion(state)
+
+    async def _apply_metadata(self, state: pb.SyncLinkResponse) -> None:
+        """Applies the link's definition, fences and topics from the cluster metadata.
+
+        A changed definition or login closes the connections. After such a change, or if there is a
+        new topic or partition, the next look comes at once and reads everything.
+        """
+        context = self._context
+        if (state.link, state.sealed_properties) != (context.link, self._sealed_login):
+            await self._disconnect()
+            context.link, self._sealed_login = state.link, state.sealed_properties
+            context.patterns = LinkPatterns(
+                state.link.topics, state.link.excluded_topics, state.link.groups
+            )
+            context.quota.set_rate(state.link.max_bytes_per_second or None)
+            self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
+        context.enforces_acls, self._fenced = state.enforces_acls, set(state.fenced)
+        context.guards_protected = state.guards_protected
+        context.withholding_brokers = list(state.withholding_brokers)
+        self._stored_fences &= self._fenced
+        counts_before = {
+            copy.topic_id: len(copy.partitions) for copy in self._topics.copying.values()
+        }
+        self._topics.adopt(state)
+        has_new_partitions = any(
+            counts_before.get(copy.topic_id) != len(copy.partitions)
+            for copy in self._topics.copying.values()
+        )
+        if has_new_partitions:
+            self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
+
+    async def _match_promotion(self, state: pb.SyncLinkResponse) -> None:
+        """Starts, replaces or drops the promotion, to match the operator's request in `state`."""
         # A holding request only keeps other promotions out while the command changes fences.
         is_requested = state.HasField("promotion") and not state.promotion.is_holding
         requested = state.promotion if is_requested else None
@@ -203,9 +223,10 @@ class LinkRunner:
             self._promotion.release()
             self._promotion = None
         if requested and not self._promotion:
-            self._promotion = Promotion(context, self._topics, requested)
-            if not requested.only_copies:
-                # Reading the groups at once lets their quiet period run along with the logs'.
+            self._promotion = Promotion(self._context, self._topics, requested)
+            if not requested.only_copies:  # It is not just a request to catch up.
+                # Both the groups and the logs must stay unchanged for a while before a promotion.
+                # Reading the groups at once lets these two waits overlap.
                 self._look_due_s = self._details_due_s = -math.inf
                 self._applications.forget()
             await _problem_of(self._begin_uploads(self._promotion))
@@ -234,14 +255,15 @@ class LinkRunner:
         """
         context, topics = self._context, self._topics
         new = [copy for copy in topics.copying.values() if not copy.is_recorded]
-        has_fences = self._fenced != self._stored_fences
-        if new or topics.sealed or has_fences:
+        has_new_fences = self._fenced != self._stored_fences
+        if new or topics.sealed or has_new_fences:
             await context.parts.write_manifest()
-        if has_fences:
+        if has_new_fences:
             self._stored_fences, topics.has_news = set(self._fenced), True
             self._report_due_s = -math.inf
         for copy in new:
-            # The report goes out at once, because deleting the link needs it as soon as the topic has a segment.
+            # `has_news` brings the next report forward. Deleting the link needs a report of the
+            # topic as soon as the topic has a segment.
             copy.is_recorded = topics.has_news = True
         if topics.sealed:
             await context.service.open_linked_topics(run=context.run, topic_ids=topics.sealed)
@@ -251,8 +273,11 @@ class LinkRunner:
         """Reads the source's topics and offsets and, if they are due, reads and stores the details.
 
         Group offsets are read before the logs, so that no offset is stored for records that the
-        link has not seen. `is_due` is False for the extra looks of a promotion, which cover only
-        its topics unless they are its last.
+        link has not seen.
+
+        `is_due` is True for a regular look, and False for the extra looks of a promotion. An extra
+        look covers only the promotion's topics. The exception is the last look before the topics
+        are sealed (`is_last`), which covers all topics and all details.
         """
         context, topics, clock = self._context, self._topics, self._context.clock
         now_s = clock.monotonic_s()
@@ -262,25 +287,27 @@ class LinkRunner:
         if self._source_problem or not source.brokers:
             await source.topics(())  # This refreshes the list of brokers.
         if self._source_problem or may_have_missed_outage:
+            # The source may have lost records in an outage, so the copies are compared with it.
             topics.doubt_histories()
+
         is_last = promotion is not None and promotion.is_ripe and bool(promotion.chosen)
         with_details = is_last or (is_due and now_s >= self._details_due_s)
         with_groups = with_details and bool(topics.copying) and GROUPS not in context.link.skipped
+        # With `everything`, even the details that have not changed are stored.
         everything = is_last or now_s >= self._everything_due_s
         topic_ids = {name: copy.topic_id for name, copy in topics.copying.items()}
         last_topics = promotion.chosen if promotion and is_last else ()
         promoting = {copy.name: len(copy.partitions) for copy in last_topics}
         if with_details:
             await self._settings.read_own()
-            self._groups_problem = (
-                await _problem_of(
+            if with_groups:
+                self._groups_problem = await _problem_of(
                     self._groups.read(
                         source, topics.copying, promoting=promoting, everything=everything
                     )
                 )
-                if with_groups
-                else ""
-            )
+            else:
+                self._groups_problem = ""
         hurried = promotion.names if promotion else ()
         await topics.look(
             source,
@@ -291,12 +318,36 @@ class LinkRunner:
         )
         if is_due:
             self._look_due_s += topics.source_partitions * _ENTRY_S
-        if not with_details:
-            return
+        if with_details:
+            await self._store_details(
+                source, topic_ids, with_groups=with_groups, everything=everything, is_last=is_last
+            )
+            self._schedule_details(now_s, everything=everything)
+
+    async def _store_details(
+        self,
+        source: Source,
+        topic_ids: dict[str, str],
+        *,
+        with_groups: bool,
+        everything: bool,
+        is_last: bool,
+    ) -> None:
+        """Stores the group offsets that a look has read, copies ACLs and quotas, and runs `_check`.
+
+        Args:
+            topic_ids: The ids, by name, of the topics whose group offsets were read.
+            with_groups: The look has tried to read group offsets.
+            everything: Store even what has not changed.
+            is_last: This is the last look before a promotion seals its topics.
+        """
+        topics = self._topics
         if everything and not is_last:
+            # The rights of the link's user may have changed, so denied topics are tried again.
             self._applications.forget()
             await self._denied.look(source)
         if with_groups and not self._groups_problem:
+            # Offsets are stored only for topics that are known to have the source's history.
             confirmed_ids = {
                 name: copy.topic_id for name, copy in topics.copying.items() if copy.is_confirmed
             }
@@ -312,7 +363,14 @@ class LinkRunner:
                 )
             )
             self._checks_problem = await _problem_of(self._check(source, is_last=is_last))
-        entries = self._groups.count + _ENTRIES_PER_TOPIC * len(topics.copying)
+
+    def _schedule_details(self, now_s: float, *, everything: bool) -> None:
+        """Sets when the details are read next. The pause grows with the link, to bound the load.
+
+        `everything` says that the look at `now_s` has stored even the unchanged details. Unless the
+        group offsets have failed, the next such look is scheduled too.
+        """
+        entries = self._groups.count + _ENTRIES_PER_TOPIC * len(self._topics.copying)
         if everything and not self._groups_problem:
             self._everything_due_s = now_s + max(
                 _EVERYTHING_S, _EVERYTHING_PAUSE_FACTOR * entries * _ENTRY_S
@@ -346,8 +404,10 @@ class LinkRunner:
 
         If the source cannot be read, that failure is the only item.
         """
-        if self._source_problem or not copies:
-            return [Item.of_failure(self._source_problem)] if self._source_problem else []
+        if self._source_problem:
+            return [Item.of_failure(self._source_problem)]
+        if not copies:
+            return []
         chosen = {copy.name: copy for copy in copies}
         unsettled = (self._groups.unsettled(copy.name) for copy in copies)
         failures = (
@@ -373,13 +433,11 @@ class LinkRunner:
         A topic is copied only once a manifest lists it, and its source and configs have been read.
         """
         context, copies = self._context, self._topics.copying.values()
-        context.delay_ms = (
-            context.link.delay_ms
-            if context.link.HasField("delay_ms")
-            else automatic_delay_ms(
-                sum(bool(one.lag) for copy in copies for one in copy.partitions)
-            )
-        )
+        if context.link.HasField("delay_ms"):
+            context.delay_ms = context.link.delay_ms
+        else:
+            lagging_partitions = sum(bool(one.lag) for copy in copies for one in copy.partitions)
+            context.delay_ms = automatic_delay_ms(lagging_partitions)
         due: list[Due] = []
         for copy in copies:
             if copy.is_recorded and copy.source is not None and copy.configs is not None:
@@ -441,8 +499,8 @@ class LinkRunner:
     def _build_report(self, manifest_problem: str, blockers: list[str]) -> pb.LinkReport:
         """Builds the link's report for the metadata service, and schedules the next one.
 
-        A failure to copy group offsets, ACLs or quotas is a note at first, and an obstacle once it
-        lasts.
+        A failure to copy group offsets, ACLs or quotas may be transient, so at first it is only a
+        note under `not_copied`. If the failure lasts, it is reported under `obstacles` instead.
 
         Args:
             manifest_problem: Why this round could not write the manifest or open sealed topics.
@@ -455,10 +513,8 @@ class LinkRunner:
         self._client_failure.note(
             UnavailableError(f"cannot copy {problems}") if problems else None, now_s
         )
-        lasting_problem, reported_names = (
-            self._client_failure.lasting(now_s),
-            {row.name for row in rows},
-        )
+        lasting_problem = self._client_failure.lasting(now_s)
+        reported_names = {row.name for row in rows}
         notes = [
             *(() if lasting_problem else self._client_problems()),
             *self._groups.notes(),
@@ -470,15 +526,15 @@ class LinkRunner:
             notes.append("topics that the link's user may not describe, if any match")
         copies = self._topics.copying.values()
         rows += denied.refused(reported_names)
+        # A row without a topic id stands for a topic of which no copy could be created.
         refused = (Item.of_failure(row.problem).about(row.name) for row in rows if not row.topic_id)
         checklist = shortlist([*refused, *self._items(copies), *items_of(copies)]) if copies else ()
+        not_checked = [*self._applications.unchecked(), *self._settings.unchecked] if copies else []
         return pb.LinkReport(
             has_checklist=True,
             watches_writers=True,
             stored_fences=self._stored_fences,
-            not_checked=[*self._applications.unchecked(), *self._settings.unchecked]
-            if copies
-            else (),
+            not_checked=not_checked,
             checklist=map(item_to_pb, checklist),
             review=self._promotion.review if self._promotion else None,
             matches_no_group=self._groups.matches_none and GROUPS not in context.link.skipped,

@@ -40,18 +40,22 @@ async def compare_further(
             return True
         if (data := await reader.read(offset, 0)) is None:
             return False  # The source has throttled the link.
-        source_batches, max_bytes = list(iter_batches(data)), max_bytes - len(data)
+        source_batches = list(iter_batches(data))
+        max_bytes -= len(data)
         end = max(source_end, copy_end)
+        # This read covers the offsets below `until`. No batches mean that the source has no more.
         until = min(source_batches[-1].next_offset, end) if source_batches else end
+        # The copy's batches for the same offsets may take several reads.
         while comparison.offset < min(until, copy_end):
-            copied_batches, end = await _stored(
+            copied_batches, copied_until = await _stored(
                 parts, segments, comparison.offset, copy_end, max(len(data), 1 << 20)
             )
             await asyncio.to_thread(
-                comparison.compare, copied_batches, source_batches, min(until, end)
+                comparison.compare, copied_batches, source_batches, min(until, copied_until)
             )
         if until > copy_end:
-            # Beyond the copy's end, the source's batches stand for both sides.
+            # The copy has no batches here. Comparing the source with itself adds no doubtful key,
+            # but finds the later records of the keys that are in doubt.
             await asyncio.to_thread(comparison.compare, source_batches, source_batches, until)
     return comparison.is_hopeless
 
@@ -85,5 +89,7 @@ async def _stored(
     read = parts.storage.fetch_records(segment, max(offset, segment.start_offset), max_bytes)
     async with closing(read) as pieces:
         batches = list(iter_batches(b"".join([piece async for piece in pieces])))
-    has_more = batches and batches[-1].next_offset > offset
-    return batches, batches[-1].next_offset if has_more else segment.end_offset + 1
+    if batches and batches[-1].next_offset > offset:
+        return batches, batches[-1].next_offset
+    # The segment has no record from `offset` on.
+    return batches, segment.end_offset + 1

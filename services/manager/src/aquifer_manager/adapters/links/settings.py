@@ -35,14 +35,15 @@ class Settings:
     def __init__(self, context: LinkContext) -> None:
         self.unchecked: list[str] = []
         self._context = context
+        # The settings of each broker, here and at the source.
         self._ours: list[Mapping[str, str]] = []
         self._theirs: list[dict[str, str]] = []
         # The groups that have configs at the source, but have never run there.
-        self._unborn: list[str] = []
+        self._never_run_groups: list[str] = []
         # The linked topics to which an ACL here denies everyone to write.
         self._unwritable: set[str] = set()
         # By group id, a description of each config whose value at the source is not set here.
-        self._of_groups: dict[str, list[str]] = {}
+        self._group_differences: dict[str, list[str]] = {}
 
     def items(self, topics: Collection[str], group_types: Mapping[str, str]) -> list[Item]:
         """Returns the open checklist items for promoting `topics`.
@@ -53,8 +54,8 @@ class Settings:
             stricter_settings(self._theirs, self._ours, set(group_types.values())),
             [
                 text
-                for group in (*group_types, *self._unborn)
-                for text in self._of_groups.get(group, ())
+                for group in (*group_types, *self._never_run_groups)
+                for text in self._group_differences.get(group, ())
             ],
             [group for group, kind in group_types.items() if kind == "streams"],
             self._unwritable.intersection(topics),
@@ -98,23 +99,33 @@ class Settings:
         except PermissionDeniedError as error:
             unchecked.append(f"the settings of the source's brokers: {error.message}")
         # A group that has configs and has never run may be meant for any topic.
-        self._unborn = [
+        self._never_run_groups = [
             one for one in configured if one not in existing and context.patterns.has_group(one)
         ]
-        names = self._unborn + [
+        names = self._never_run_groups + [
             group for group, kind in group_types.items() if kind in _CONFIGURABLE
         ]
+        await self._compare_groups(source, names, unchecked)
+        self.unchecked = unchecked
+
+    async def _compare_groups(self, source: Source, names: list[str], unchecked: list[str]) -> None:
+        """Records which configs of the named groups are set at the source, and differ here.
+
+        The groups that cannot be compared are described in `unchecked`. The request for this
+        cluster's group configs also returns the unwritable topics, which are recorded too.
+        """
         theirs = await source.group_configs(names)
         unchecked += (
             f"{what}; grant the link's user DescribeConfigs on them"
             for what in named("the configs of these groups", set(names) - theirs.keys())
         )
         configured = [group for group, values in theirs.items() if values]
+        # One request can name only a limited number of groups.
         unchecked += named("the configs of these further groups", configured[LINK_TOPICS.most :])
         del configured[LINK_TOPICS.most :]
-        here = await self._read(group_ids=configured, link=context.run.name)
+        here = await self._read(group_ids=configured, link=self._context.run.name)
         ours, self._unwritable = here.groups, set(here.unwritable_topics)
-        self._of_groups = {
+        self._group_differences = {
             group: [
                 f"{key}={value} of {group}"
                 for key, value in theirs[group].items()
@@ -122,7 +133,6 @@ class Settings:
             ]
             for group in configured
         }
-        self.unchecked = unchecked
 
     async def _configured_groups(self, source: Source, unchecked: list[str]) -> list[str]:
         """Returns the ids of the source's groups that may have configs.
@@ -134,14 +144,15 @@ class Settings:
         if (listed := await source.configured_groups()) is not None:
             return listed
         if not any("consumer" in values.get(_PROTOCOLS, "").lower() for values in self._theirs):
-            return []
-        asked = samples(self._context.link.groups or ".*")
-        if not all(asked.values()):
+            return []  # Without Kafka 4.0's `consumer` protocol, the source has no group configs.
+        # This has a name for each alternative of the pattern, and whether that is a literal name.
+        is_literal_by_name = samples(self._context.link.groups or ".*")
+        if not all(is_literal_by_name.values()):
             unchecked.append(
                 "the configs of groups that have never run, which Kafka before 4.1 cannot list; "
                 "name every group in --groups, or set their configs here"
             )
-        return [name for name, is_name in asked.items() if is_name]
+        return [name for name, is_literal in is_literal_by_name.items() if is_literal]
 
     async def _read(self, **fields: Any) -> pb.ReadClientSettingsResponse:
         return await self._context.service.read_client_settings(**fields)

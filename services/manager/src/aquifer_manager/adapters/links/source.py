@@ -169,16 +169,17 @@ class Source:
 
     async def configs(self, names: Sequence[str]) -> dict[str, LinkedConfigs | AquiferError]:
         """Reads the effective configs of topics."""
-        return {
-            result.resource_name: refusal("DescribeConfigs", result.error_code)
-            if result.error_code
-            else LinkedConfigs.of(
-                SourceConfig(row.name, row.value, row.config_source == _SET_ON_TOPIC)
-                for row in result.configs
-                if row.value is not None
-            )
-            for result in await self._configs(None, TOPIC_RESOURCE, names)
-        }
+        by_topic: dict[str, LinkedConfigs | AquiferError] = {}
+        for result in await self._configs(None, TOPIC_RESOURCE, names):
+            if result.error_code:
+                by_topic[result.resource_name] = refusal("DescribeConfigs", result.error_code)
+            else:
+                by_topic[result.resource_name] = LinkedConfigs.of(
+                    SourceConfig(row.name, row.value, row.config_source == _SET_ON_TOPIC)
+                    for row in result.configs
+                    if row.value is not None
+                )
+        return by_topic
 
     async def configured_groups(self) -> list[str] | None:
         """Lists the groups that have configs, whether or not the groups exist.
@@ -249,13 +250,14 @@ class Source:
         async def ask(
             leader: Address, of_leader: list[KafkaPartition]
         ) -> Results[KafkaPartition, SourceLog]:
+            """Lists the three offsets at one leader, and omits a partition that lacks any."""
             list_offsets = partial(reads.list_offsets, partial(self.ask, leader), of_leader)
             answers = [
                 await list_offsets(EARLIEST),
                 await list_offsets(LATEST, committed=True),
                 await list_offsets(LATEST),
             ]
-            await self.confirm(leader)
+            await self.confirm(leader)  # It raises if the answers came from another cluster.
             found: Results[KafkaPartition, SourceLog] = {}
             for partition in of_leader:
                 rows = [answer[partition] for answer in answers if partition in answer]
@@ -305,7 +307,8 @@ class Source:
     async def may_have_transaction(self) -> bool:
         """Whether any transaction is open, or the source may hide one from the link's user."""
         try:
-            # A refusal for a made-up id shows that the listings may omit transactions.
+            # `SAMPLE` is a made-up transactional id. If the link's user may not describe it, the
+            # listings below may omit real transactions too.
             probe = await self.ask(None, "describe_transactions", transactional_ids=(SAMPLE,))
             if any(
                 row.error_code.name.endswith("authorization_failed")
@@ -338,23 +341,23 @@ class Source:
                 for name, of_topic in reads.partitions_by_topic(of_leader).items()
             ]
             response = await self.ask(leader, "describe_producers", topics=topics)
-            # A producer is transactional if it has a coordinator epoch or an open transaction.
             by_key = {(partition.topic, partition.number): partition for partition in of_leader}
-            return {
-                by_key[topic.name, row.partition_index]: refusal(
-                    "DescribeProducers", row.error_code
-                )
-                if row.error_code
-                else {
-                    producer.producer_id: max(
-                        producer.coordinator_epoch, producer.current_txn_start_offset
-                    )
-                    >= 0
-                    for producer in row.active_producers
-                }
-                for topic in response.topics
-                for row in topic.partitions
-            }
+            found: Results[KafkaPartition, dict[int, bool]] = {}
+            for topic in response.topics:
+                for row in topic.partitions:
+                    described = by_key[topic.name, row.partition_index]
+                    if row.error_code:
+                        found[described] = refusal("DescribeProducers", row.error_code)
+                        continue
+                    # A transactional producer has a coordinator epoch or an open transaction.
+                    found[described] = {
+                        producer.producer_id: (
+                            producer.coordinator_epoch >= 0
+                            or producer.current_txn_start_offset >= 0
+                        )
+                        for producer in row.active_producers
+                    }
+            return found
 
         return await self._at_leaders(partitions, ask)
 
@@ -383,7 +386,8 @@ class Source:
         low, high, end = max(lowest, 0), max(partition.leader_epoch, 0), LONG_MAX
         while low < high:
             middle = (low + high) // 2
-            if (middle_end := (await self.epoch_end(partition, middle))[1]) > offset:
+            _, middle_end = await self.epoch_end(partition, middle)
+            if middle_end > offset:
                 high, end = middle, middle_end
             else:
                 low = middle + 1
@@ -424,19 +428,22 @@ class Source:
         address = partition.leader
         for _ in range(_FETCH_ATTEMPTS):
             fetched = await self._fetch_at(address, {partition: offset}, max_bytes, wait_s)
-            if (row := fetched.rows.get(partition)) is not None and row.error_code:
+            row = fetched.rows.get(partition)
+            if row is not None and row.error_code:
                 raise refusal("Fetch", row.error_code)
             await asyncio.sleep(fetched.throttle_s)
             if row is not None and row.records:
                 return row.records
             if row is None or row.preferred_read_replica < 0:
-                break
+                break  # The broker names no other replica to ask.
             if row.preferred_read_replica not in self.brokers:
                 await self.topics(())  # This refreshes the list of brokers.
             if (address := self.brokers.get(row.preferred_read_replica)) is None:
                 break
         if fetched.throttle_s:
             return None
+        # A response without batches proves nothing if it omits the partition, only points to
+        # another replica, or comes from a replica that is behind.
         if row is None or row.preferred_read_replica >= 0 or row.last_stable_offset < until:
             raise UnavailableError(f"no replica of the source serves offset {offset}")
         return b""
@@ -471,7 +478,11 @@ class Source:
         return fetched
 
     async def _describe(self, names: Collection[str] | None) -> MetadataResponse:
-        """Asks any broker for metadata, and notes the one that answers as confirmed to belong to the source."""
+        """Asks any broker for metadata, and remembers that broker as the default for `ask`.
+
+        The connection checks the cluster id in the response, which confirms that the broker
+        belongs to the source.
+        """
         self._confirmed = None
         if not self._router.addresses():
             raise InvalidRequestError("the link has no source; promote its topics with --force")
@@ -496,7 +507,8 @@ def refusal(request: str, code: Any) -> AquiferError:
     """Returns the exception for a Kafka error code in the source's response to `request`."""
     text = f"the source answers {request} with {code.name.upper()}"
     if code.name.endswith("authorization_failed"):
-        right = _RIGHTS.get(request, f"Describe on the {code.name.partition('_')[0]}")
+        resource = code.name.partition("_")[0]  # As "topic" in `topic_authorization_failed`.
+        right = _RIGHTS.get(request, f"Describe on the {resource}")
         return PermissionDeniedError(f"{text}; grant the link's user {right}")
     if code.retriable or code == _OFFSET_OUT_OF_RANGE:
         return UnavailableError(text)

@@ -45,11 +45,11 @@ class TopicCopy:
     Attributes:
         source: The topic at the source; None if it was not there at the last look.
         configs: None until they are read.
-        following: The outcome of giving the copy the source's configs and partitions.
-        written_ms: When the source's ends were last seen to change.
+        following: The latest failure to give the copy the source's configs and partition count.
+        written_ms: When the source's end offsets were last seen to change.
         restarts: How often the copy was begun again.
-        is_protected: What the database says of its protection at the source; None until that is
-            known.
+        is_protected: Whether the source protects the topic against anonymous readers, according
+            to the database; None until that is known.
         is_recorded: The bucket has a manifest with this topic. Until then, a rebuild would take its
             segments for a writable topic's.
         is_sealed: This manager has sealed it, so the remedies for a copy no longer apply.
@@ -72,9 +72,11 @@ class TopicCopy:
         self._earlier = earlier or pb.TopicProgress()
         self.restarts = self._earlier.restarts
         self._adopted_s = context.clock.monotonic_s()
-        self._conflict = ""
-        self._ends: list[int] = []
-        self.written_ms = self._expired_ms = self._expired_offsets = 0
+        self._conflict = ""  # It is set if the source has deleted or recreated the topic.
+        self._ends: list[int] = []  # The source's end offset of each partition, or -1.
+        self.written_ms = 0
+        # The partitions' total of `expired_offsets`, and when that total last changed.
+        self._expired_offsets = self._expired_ms = 0
         self.grow(topic.partitions)
 
     @property
@@ -98,8 +100,8 @@ class TopicCopy:
     def is_replaceable(self) -> bool:
         """Whether the source can supply the whole topic again, so that the copy may be deleted.
 
-        Every partition must be confirmed, and its last listing must have succeeded with the leader
-        and leader epoch that it still has.
+        Every partition must be confirmed. Also, the last listing of each partition's offsets must
+        have succeeded, and the partition's leader and leader epoch must not have changed since.
         """
         return (
             self.is_confirmed
@@ -136,13 +138,14 @@ class TopicCopy:
         )
 
     def find(self, source: SourceTopic | None) -> None:
-        """Records the source's topic of this name, which is None if the source has not described it.
+        """Records the source's topic of this name; `source` is None if it was not described.
 
-        A missing topic, or one with another id and thus another history, becomes the copy's
-        `problem`.
+        If the topic is missing, or has another id and thus another history, `problem` reports that
+        conflict and `self.source` becomes None.
         """
         is_same = source is not None and source.topic_id == self.source_topic_id
-        self.source, self._conflict = source if is_same else None, ""
+        self.source = source if is_same else None
+        self._conflict = ""
         if source is None:
             self._conflict = (
                 "the source has deleted it, or the link's user may not describe it; delete the "
@@ -170,6 +173,7 @@ class TopicCopy:
     def problem(self) -> str:
         """Why the copy will not get all of the source's records, or an empty text."""
         now_s = self._context.clock.monotonic_s()
+        # `lasting` returns the cause of a failure only once that is unlikely to be transient.
         if cause := self._conflict or self.following.lasting(now_s):
             return cause
         if lost := self._first_item(lost_here):
@@ -189,8 +193,8 @@ class TopicCopy:
     def items(self) -> list[Item]:
         """Returns the items about the topic's records and transactions. They do not name the topic.
 
-        A failure is the only item. Otherwise there is at most one for an open transaction, and one
-        for whatever else keeps the copy incomplete.
+        If copying fails, that failure is the only item. Otherwise there are at most two items: the
+        first open transaction at the source, and the first other reason that the copy is not final.
         """
         if cause := self.problem() or self.following.cause:
             return [Item.of_failure(cause, Check.RECORDS)]
@@ -212,6 +216,7 @@ class TopicCopy:
         expired_offsets = sum(partition.expired_offsets for partition in partitions)
         if expired_offsets != self._expired_offsets:
             self._expired_offsets, self._expired_ms = expired_offsets, self._context.clock.now_ms()
+        # A partition's `extent` has the copied offsets, and its `seen` has those at the source.
         progress = pb.TopicProgress(
             name=self.name,
             topic_id=self.topic_id,
@@ -237,8 +242,8 @@ class TopicCopy:
         """Returns the first item that `check` finds in a partition, or None.
 
         `check` gets the topic's name, the partition, the copy's offsets and the source's log start.
-        The remedy of its items deletes the copy, so a partition is skipped unless the source has
-        just listed it.
+        Such an item advises the operator to delete the copy, so it must not rest on stale offsets.
+        A partition is therefore skipped unless its last listing at the source has succeeded.
         """
         found = (
             check(self.name, one.where.partition, one.extent, one.seen.start)
@@ -261,21 +266,27 @@ class TopicCopy:
             )
         return None
 
-    def _records_item(self) -> Item | None:
-        """Returns the first reason why the copy's records are not final, or None if they are."""
+    def _partition_item(self) -> Item | None:
+        """Returns an item for the first partition that is failing or has not been read, or None."""
         for partition in self.partitions:
             number, seen = partition.where.partition, partition.seen
-            if (cause := partition.listing.cause or partition.copying.cause) or seen is None:
-                text = f"partition {number}: {cause or 'it has not been read at the source yet'}"
-                return Item.of_failure(text, Check.RECORDS) if cause else passing(text)
-        if item := self.damage():
+            if cause := partition.listing.cause or partition.copying.cause:
+                return Item.of_failure(f"partition {number}: {cause}", Check.RECORDS)
+            if seen is None:
+                return passing(f"partition {number}: it has not been read at the source yet")
+        return None
+
+    def _records_item(self) -> Item | None:
+        """Returns the first reason why the copy's records are not final, or None if they are."""
+        if item := self._partition_item() or self.damage():
             return item
         if self.seen_ms - self.written_ms < QUIET_MS:
             text = f"the source was written to in the last {QUIET_MS // 1000} s"
             return Item(Check.RECORDS, text, "stop its producers")
-        if not (lacking := [partition for partition in self.partitions if not partition.has_all]):
+        incomplete = [partition for partition in self.partitions if not partition.has_all]
+        if not incomplete:
             return None
-        if all(partition.is_doubtful and not partition.lag for partition in lacking):
+        if all(partition.is_doubtful and not partition.lag for partition in incomplete):
             return passing(
                 "it is compared with the source, which may have removed a tombstone before the link saw it"
             )

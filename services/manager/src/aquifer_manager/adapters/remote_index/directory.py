@@ -35,9 +35,10 @@ _MAX_FILE_BYTES: Final = 0x7FFFFFFF
 class IndexDirectory:
     """Implements `RemoteIndex`. Blocking and not thread-safe.
 
-    Files are rolled at `rotate_bytes`, and where the records of a segment are `rotate_ms` younger than the
-    first of the file, so that files built from the store years later are the same. Nothing is flushed: what a
-    power cut damages is found by its CRC and rebuilt.
+    A new file begins at `rotate_bytes`, or with a segment whose records are `rotate_ms` newer than
+    the file's first record. Record timestamps are used instead of the clock, so that an index which
+    is rebuilt years later has the same files. Nothing is flushed, because CRCs reveal the damage
+    from a power cut, and the index is then rebuilt.
     """
 
     def __init__(self, path: Path, *, rotate_bytes: int, rotate_ms: int) -> None:
@@ -120,7 +121,7 @@ class IndexDirectory:
         ):
             self._path.mkdir(parents=True, exist_ok=True)
             file = IndexFile(self._path, first_offset)
-            file.delete()
+            file.delete()  # `append` would otherwise extend any leftover files of this name.
             file.append(metadata, chunks, last_offset=last_offset)
             self._files.append(file)
         else:

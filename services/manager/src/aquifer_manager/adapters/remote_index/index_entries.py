@@ -27,7 +27,7 @@ def sound_entries(log: bytes) -> tuple[list[tuple[int, RemoteLogIndexEntry]], in
     entries: list[tuple[int, RemoteLogIndexEntry]] = []
     with suppress(CorruptIndexError):
         for entry in decode_entries(log):
-            entries.append(entry)  # noqa: PERF402  what came before the damaged one stays
+            entries.append(entry)  # noqa: PERF402  `list()` would lose the entries before an error
     return entries, len(entries) * REMOTE_LOG_INDEX_ENTRY_BYTES
 
 

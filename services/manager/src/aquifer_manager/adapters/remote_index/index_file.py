@@ -91,6 +91,7 @@ class IndexFile:
         self.first_timestamp_ms = _NO_TIMESTAMP
         self.max_timestamp_ms = _NO_TIMESTAMP
         self.last_transactional_offset = -1
+        # The highest first offset of any chunk. The offset index continues after it.
         self._indexed_offset = base_offset - 1
 
     @classmethod
@@ -109,8 +110,9 @@ class IndexFile:
         last_time = TimeIndex(file._read(file._times), base_offset).last_entry
         if file._log.stat().st_size < file.size_bytes:
             raise CorruptIndexError(f"{file._log.name}: entries are missing")
-        if first_entry is not None:  # It is a pair of position and entry.
-            file.first_timestamp_ms = first_entry[1].first_timestamp_ms
+        if first_entry is not None:
+            _position, entry = first_entry
+            file.first_timestamp_ms = entry.first_timestamp_ms
         file.max_timestamp_ms = last_time.timestamp_ms
         return file
 
@@ -128,19 +130,20 @@ class IndexFile:
         """
         file = cls(directory, base_offset)
         records, log = file._read(file._segments), file._read(file._log)
-        entries, sound_bytes = sound_entries(log)
+        entries, intact_bytes = sound_entries(log)
         kept: list[RecordHead] = []
         for head in sound_records(records):
-            if head.index_end > sound_bytes or (below is not None and head.last_offset >= below):
+            if head.index_end > intact_bytes:
+                break  # Some of this segment's entries are damaged or missing.
+            if below is not None and head.last_offset >= below:
                 break
             kept.append(head)
         if not kept:
             raise CorruptIndexError(f"{file._segments.name}: no segment is left")
         for head in kept:
             file._note_segment(head)
-        file._rewrite(
-            entries[: file.size_bytes // REMOTE_LOG_INDEX_ENTRY_BYTES], log, records, kept
-        )
+        kept_entries = entries[: file.size_bytes // REMOTE_LOG_INDEX_ENTRY_BYTES]
+        file._rewrite(kept_entries, log, records, kept)
         return file
 
     def append(
@@ -176,7 +179,7 @@ class IndexFile:
             last_offset=last_offset,
             index_end=index_end,
         )
-        # The segment's record is written last, because it makes the other three writes count.
+        # The segment's record is written last, because `recover` discards entries without one.
         for path, data in (
             (self._log, encoded),
             (self._offsets, offsets),
@@ -186,6 +189,7 @@ class IndexFile:
             with path.open("ab") as stream:
                 stream.write(data)
         self._note_entries(entries)
+        # The positions in `head` are relative to `record`, and are moved to its place in the file.
         [head] = record_heads(record)
         position = self._positions[-1]
         self._note_segment(head._replace(position=position, next_position=position + len(record)))
@@ -196,7 +200,10 @@ class IndexFile:
         return highest - self.base_offset <= MAX_RELATIVE
 
     def delete(self) -> None:
-        """Deletes the four files, first the one that validates the others. Idempotent."""
+        """Deletes the four files. Idempotent.
+
+        The segments file goes first, because the other three are ignored without it.
+        """
         for path in (
             self._segments,
             self._times,
@@ -223,9 +230,9 @@ class IndexFile:
         start = first_reaching(log, offsets.lookup(from_offset).position, from_offset)
         for position, entry in decode_entries(log, start):
             if entry.last_timestamp_ms >= timestamp_ms and entry.last_offset >= min_offset:
-                covered = next(
-                    self._segments_from_number(bisect_right(self._index_ends, position)), None
-                )
+                segment_number = bisect_right(self._index_ends, position)
+                covered = next(self._segments_from_number(segment_number), None)
+                # A chunk may extend beyond the offsets that its segment serves.
                 if covered is not None and covered.last_offset >= min_offset:
                     return covered
         return None
@@ -296,6 +303,7 @@ class IndexFile:
         old contents of the remote log index and of the segments file.
         """
         entries = [entry for _, entry in chunks]
+        # A chunk may overlap the next segment, but the offsets in the time index must not decrease.
         clipped_entries, start = [], 0
         for head in kept:
             end = head.index_end // REMOTE_LOG_INDEX_ENTRY_BYTES

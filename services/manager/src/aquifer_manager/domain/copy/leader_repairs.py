@@ -83,8 +83,9 @@ class LeaderRepairs:
         It implements `DiscardSegment`, and succeeds if the segment is already gone.
         """
         broker_id = self._leader(segment.topic_id_partition, leader_epoch).broker_id
-        # Expiration may have completed an earlier attempt.
         try:
+            # These errors mean that the segment is gone, as when the expiration task has completed
+            # an earlier attempt to delete it.
             with suppress(InvalidStateTransitionError, RemoteResourceNotFoundError):
                 await self._deletion.delete(
                     segment, reason=_REASON, broker_id=broker_id, leader_epoch=leader_epoch

@@ -38,7 +38,10 @@ class CopyRateLimits:
         return waiting
 
     def wait_s(self, key: TaskKey, broker_id: int, size_bytes: int) -> float:
-        """Returns the seconds until the copy may start; 0 consumes the task's turn."""
+        """Reserves the copy's bytes if necessary, and returns the seconds until it may start.
+
+        A result of 0 uses up the reservation, so the caller must start the copy.
+        """
         of_broker = self._brokers.get(broker_id)
         # A task with a turn under the total limit has already passed its broker's limit.
         if of_broker is not None and not self._total.has_turn(key):

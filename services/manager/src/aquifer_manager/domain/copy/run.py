@@ -98,11 +98,12 @@ class CopyRun:
         self._assignment = assignment
         self._work = assignment.work
         self._log = log
-        self._flights: list[_Flight] = []
-        self._changed = asyncio.Event()
-        self._failure: Exception | None = None
-        self._quota_free_at_s: float | None = None
-        self._reported_offset = float("-inf")
+        self._flights: list[_Flight] = []  # The copies that were started, in offset order.
+        self._changed = asyncio.Event()  # It is set whenever an upload or a copy ends.
+        self._failure: Exception | None = None  # The first error of the run.
+        self._quota_free_at_s: float | None = None  # When to retry, if a rate limit ended the run.
+        self._reported_offset = float("-inf")  # The highest remote offset that the broker was told.
+        # The run holds one slot from its start. Concurrent uploads need extra slots.
         self._is_own_slot_taken = False
 
     async def copy(self, candidates: Sequence[RolledSegment]) -> TaskOutcome:
@@ -169,10 +170,10 @@ class CopyRun:
         key = TaskKey(self._assignment.topic_id_partition, TaskType.COPY)
         limits, clock, broker_id = self._parts.limits, self._parts.clock, self._assignment.broker_id
         try:
-            while (
-                0 < (wait_s := limits.wait_s(key, broker_id, candidate.size_bytes)) <= _SHORT_WAIT_S
-            ):
+            wait_s = limits.wait_s(key, broker_id, candidate.size_bytes)
+            while 0 < wait_s <= _SHORT_WAIT_S:
                 await clock.sleep(wait_s)
+                wait_s = limits.wait_s(key, broker_id, candidate.size_bytes)
         except BaseException:
             slot.leave()
             raise
@@ -233,8 +234,8 @@ class CopyRun:
     async def _copy(self, flight: _Flight) -> None:
         """Uploads a segment, waits for the preceding copy, and then commits the segment.
 
-        If the preceding copy was not committed, this one is rolled back, or left to the next run if
-        that outcome is unknown.
+        If the preceding copy has failed, this copy is rolled back. If it is unknown whether the
+        preceding copy was committed, this copy is kept for the next run to resolve.
         """
         parts, work = self._parts, self._work
         broker = parts.logs.broker(self._assignment)
@@ -244,7 +245,7 @@ class CopyRun:
         try:
             await flight.wait()
         except BaseException:
-            parts.copies.leave(work, uploaded)
+            parts.copies.leave(work, uploaded)  # The next run rolls it back.
             raise
         previous = flight.before
         if previous is not None and not previous.committed:
@@ -253,8 +254,8 @@ class CopyRun:
             return
         await parts.copies.commit(work, uploaded)
         flight.committed = True
-        # A success ends probing, unless a copy of this run has failed.
-        work.probing = work.probing and self._failure is not None
+        if self._failure is None:
+            work.probing = False  # Copies may run concurrently again.
         self._has_ended(flight)
         topic = self._assignment.topic_id_partition.topic
         parts.telemetry.count("copy.bytes", flight.segment.segment_size_bytes, topic)

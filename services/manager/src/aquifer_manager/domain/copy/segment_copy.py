@@ -99,7 +99,8 @@ class SegmentCopy:
             await self._add(segment, assignment)
             result = await self._upload(assignment, broker, segment)
         except BaseException:
-            # Includes cancellation: the next run resolves the copy.
+            # The next run rolls the copy back, also after a cancellation. A copy that is not in
+            # `in_progress` was rejected by metadata, or has been rolled back already.
             if segment_id in work.in_progress:
                 work.failed[segment_id] = segment
             raise
@@ -123,6 +124,7 @@ class SegmentCopy:
         try:
             await self._commit(work, uncommitted)
         except BaseException:
+            # Unless `_commit` has found the commit rejected, the next run must repeat it.
             if segment_id in work.in_progress and segment_id not in work.failed:
                 work.uncommitted[segment_id] = uncommitted
             raise
@@ -136,11 +138,12 @@ class SegmentCopy:
     async def give_up(self, work: PartitionWork, stored: Uncommitted, *, keep: bool) -> None:
         """Handles a stored segment whose predecessor was not committed.
 
-        Set `keep` if the predecessor's outcome is unknown: `settle` then resolves it and commits
-        this copy. Otherwise this copy is rolled back, now or in a later run.
+        Set `keep` if the predecessor's outcome is unknown. The next run's `settle` then repeats the
+        predecessor's commit, and commits this copy after it. Without `keep`, this copy is rolled
+        back, now or in a later run.
         """
         segment = stored.metadata
-        self.leave(work, stored)
+        self.leave(work, stored)  # This moves the copy from `work.stored` to `work.failed`.
         if keep:
             work.uncommitted[segment.segment_id.id] = stored
             del work.failed[segment.segment_id.id]
@@ -211,11 +214,17 @@ class SegmentCopy:
     ) -> None:
         """Marks a copy as finished in metadata, with retries, and records that in `work` and the index.
 
-        `repeated` means that an earlier run may have sent this commit. A rejection may then, as
-        after a retry, hide an earlier success, so the segment's history decides. A copy that is
-        really rejected is rolled back, and the error is raised.
+        `repeated` means that an earlier run may have sent this commit. If a commit is sent more
+        than once, an earlier attempt may have succeeded even though the last one is rejected. The
+        segment's history then shows whether the copy is finished. A copy that is really rejected is
+        rolled back, and the error is raised.
         """
-        retry_flags = [repeated]
+        may_be_repeated = repeated
+
+        def note_retry(_error: AquiferError) -> None:
+            nonlocal may_be_repeated
+            may_be_repeated = True
+
         try:
             await retry_until(
                 lambda: self._metadata.update_remote_log_segment_metadata(
@@ -224,12 +233,13 @@ class SegmentCopy:
                 backoff=self._backoff,
                 deadline_s=self._clock.monotonic_s() + self._commit_timeout_s,
                 clock=self._clock,
-                on_failure=lambda _: retry_flags.append(True),
+                on_failure=note_retry,
             )
         except RETRIABLE:
             raise
         except AquiferError:
-            if not (any(retry_flags) and await self._is_finished(uncommitted)):
+            has_succeeded_earlier = may_be_repeated and await self._is_finished(uncommitted)
+            if not has_succeeded_earlier:
                 await self._refused(work, uncommitted)
                 raise
         work.uncommitted.pop(uncommitted.metadata.segment_id.id, None)
@@ -247,7 +257,8 @@ class SegmentCopy:
     async def _refused(self, work: PartitionWork, uncommitted: Uncommitted) -> None:
         """Handles a rejected commit: rolls the copy back, and schedules the rollback of later copies.
 
-        That is safe because the segment was never readable.
+        The rollback is safe because the segment was never readable. Later copies must not be
+        committed either, because the finished segments would have a gap.
         """
         segment = uncommitted.metadata
         work.uncommitted.pop(segment.segment_id.id, None)
@@ -303,7 +314,8 @@ class SegmentCopy:
             if error.metadata.get("from") == RemoteLogSegmentState.COPY_SEGMENT_FINISHED.name:
                 self._keep(work, segment)
                 return
-            # Never recorded, or deleted by another manager, possibly before the last object was written.
+            # The copy was never recorded, or another manager has deleted it. The upload may have
+            # written an object after that deletion, so the objects are deleted here too.
             logger.debug("failed_copy_is_gone", segment_id=str(segment.segment_id.id), error=error)
             recorded = False
         else:
@@ -319,7 +331,11 @@ class SegmentCopy:
             self._log_left_over(segment, error)
 
     def _keep(self, work: PartitionWork, segment: RemoteLogSegmentMetadata) -> None:
-        """Keeps a copy that its owner has finished after all, and has the highest remote offset looked up again."""
+        """Cancels the rollback of a copy that seemed abandoned, but that its manager has finished.
+
+        The partition has one more remote segment than `work` knows of. The highest remote offset
+        and the last results of retention and rewrites are cleared, so that they are looked up again.
+        """
         logger.info(
             "copy_was_finished", **segment_log_fields(segment), end_offset=segment.end_offset
         )

@@ -90,8 +90,8 @@ class CopyTask:
         """Resolves earlier copies, and then copies the next rolled segments that are not remote.
 
         It asks for one segment more than a run copies, to learn whether work remains. With nothing
-        to copy or to wait for, the task goes idle until the log's layout changes, as it does with a
-        roll.
+        to copy or to wait for, the task goes idle until the log's `layout` changes. The layout is a
+        hash of the log's segments and role, so rolling a segment changes it.
         """
         await self._settle(assignment)
         log = await self._logs.prepare(assignment, max_segments=self._segments_per_run + 1)
@@ -104,7 +104,8 @@ class CopyTask:
             return TaskOutcome(more_work=True)
         from_offset = first_offset_to_copy(copied_offset, log.kept_start_offset)
         if from_offset > copied_offset + 1:
-            # `prepare` has listed segments that are below the first offset that the leader keeps.
+            # The records after the remote data have been deleted. `prepare` has listed segments
+            # from there on, so the log is described again from the first offset that is kept.
             log = await self._logs.describe(
                 assignment,
                 segments_from_offset=from_offset,
@@ -113,7 +114,8 @@ class CopyTask:
         candidates = select_candidates(log.segments, from_offset, log.last_stable_offset)
         if not candidates:
             outcome = await self._copy_all(assignment, log, candidates)
-            # A segment that waits for the last stable offset does not change the log's layout.
+            # A rolled segment may be waiting for the last stable offset to pass it. That would not
+            # change the layout and wake the task, so the task must not go idle.
             is_waiting = any(segment.end_offset >= from_offset for segment in log.segments)
             if is_waiting or assignment.work.in_progress:
                 return outcome
@@ -125,8 +127,8 @@ class CopyTask:
     async def _settle(self, assignment: Assignment) -> None:
         """Commits or rolls back the copies that earlier runs left unresolved.
 
-        That changes the remote segments without an action in the run's outcome, so the expiration
-        and rewrite tasks are woken here.
+        The expiration and rewrite tasks are woken here. They are normally woken by the copies that
+        a run reports in its outcome, but these copies are not reported there.
         """
         work = assignment.work
         if work.uncommitted or work.failed:

@@ -67,11 +67,13 @@ class UploadSlots:
         self._per_broker = per_broker
         self._stalled_after_s = stalled_after_s
         self._clock = clock
+        # By broker address: the number of slots in use.
         self._active: dict[str, int] = defaultdict(int)
-        # Waiting runs in FIFO order, with the time each was offered a slot.
+        # By broker address: the waiting runs in FIFO order, each with the time at which it was
+        # offered a free slot, or None.
         self._waiting: dict[str, dict[TaskKey, float | None]] = defaultdict(dict)
-        self._stalled = 0
-        self._extra = 0
+        self._stalled = 0  # The number of stalled uploads at all brokers.
+        self._extra = 0  # The number of extra slots in use at all brokers.
         self._on_free: Callable[[TaskKey], None] = lambda _: None
         self._on_lent: Callable[[], None] = lambda: None
         self._has_room: Callable[[], bool] = lambda: True
@@ -148,7 +150,10 @@ class UploadSlots:
         self._on_lent()
 
     def _leave(self, address: str) -> None:
-        """Releases a broker's slot, and offers it to the first waiting run that has no offer yet."""
+        """Releases a broker's slot, and offers it to the first waiting run that has no offer yet.
+
+        The offer wakes the run. It lapses if the run does not start within `_OFFER_TIMEOUT_S`.
+        """
         self._active[address] -= 1
         self._drop_expired_offers(address)
         waiting = self._waiting[address]
@@ -174,6 +179,7 @@ class UploadSlots:
             del waiting[key]
 
     async def _watch(self, upload: Upload) -> None:
+        """Keeps `upload.stalled` up to date, until it is cancelled."""
         while True:
             left_s = self._stalled_after_s - upload.still_s()
             self._mark(upload, stalled=left_s <= 0)

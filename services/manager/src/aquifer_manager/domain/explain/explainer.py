@@ -74,8 +74,12 @@ class Explainer:
     async def explain_partition(self, tip: TopicIdPartition) -> list[Explanation]:
         """Returns explanations for the parts of a partition that are most likely to be overdue.
 
-        These are the oldest local and remote segments, the oldest uncopied one, unfinished copies
-        and deletions, the first offset if it is only remote, and pending merges or compaction.
+        They cover, in this order:
+
+        * the oldest local segment, and the oldest one that is not copied yet;
+        * unfinished copies and deletions, and the oldest remote segment;
+        * a read of the log's first offset, if that is only remote;
+        * pending merges or compaction.
         """
         evidence = await self._collect_evidence(tip, MostOverdue())
         oldest_local = _oldest_local(evidence)
@@ -244,7 +248,7 @@ def _remote_explanations(
 
 
 def _unknown(question: WhyQuestion, unknown: Unknown) -> Explanation:
-    """Returns the explanation for a failed lookup. Its range of offsets is empty."""
+    """Returns the explanation for a failed lookup. It has the empty range of offsets 0 to -1."""
     error = unknown.error
     return Explanation(
         question=question,

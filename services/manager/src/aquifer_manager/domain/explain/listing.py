@@ -112,6 +112,8 @@ async def read_listing(
                     result.chosen.append(segment)
                 if result.copying is None and work and segment.segment_id.id in work.in_progress:
                     result.copying = segment.start_offset
+                # `staying` is the first finished segment that has not expired by time, and that
+                # belongs to the leader's lineage.
                 if (
                     result.staying is None
                     and kept_from_ms is not None

@@ -97,6 +97,7 @@ def _not_tiered(evidence: Evidence, segment: LocalSegment) -> Explanation | None
 def _already_remote(
     evidence: Evidence, log: LogDescription, segment: LocalSegment
 ) -> Explanation | None:
+    """Explains why a copied segment is still on disk, or returns None if it is not copied yet."""
     if segment.active or segment.end_offset > evidence.highest_remote_offset():
         return None
     if segment.end_offset > log.highest_remote_offset:
@@ -113,14 +114,17 @@ def _already_remote(
 
 
 def _kept_by(config: TopicConfig, segment: LocalSegment, now_ms: int) -> str | None:
-    """Returns a text on how local retention keeps a copied segment, or None if it is past a limit."""
+    """Says why local retention keeps a copied segment, or returns None if it is past a limit.
+
+    A negative limit means unlimited, and a negative timestamp means unknown.
+    """
     limit_ms = _local_limit(config.local_retention_ms, config.retention_ms)
     limit_bytes = _local_limit(config.local_retention_bytes, config.retention_bytes)
     age_ms = now_ms - segment.max_timestamp_ms
     if limit_ms >= 0 and segment.max_timestamp_ms >= 0 and age_ms > limit_ms:
         return None
     if 0 <= limit_bytes <= segment.bytes_after:
-        return None
+        return None  # The later segments alone fill the size limit.
     parts = []
     if limit_ms >= 0:
         parts.append(
@@ -161,11 +165,15 @@ def _not_to_be_copied(
 
 
 def _when_it_rolls(active: ActiveSegment, now_ms: int) -> str:
-    """Returns a sentence that says at which size or time the active segment rolls."""
+    """Returns a sentence that says at which size or time the active segment rolls.
+
+    `active.roll_after_ms` is when `segment.ms` expires, which rolls the segment only with the next
+    record. `active.idle_roll_at_ms`, if set, is when the broker rolls it even without a record.
+    """
     size = f"at {as_bytes(active.max_bytes)} (segment.bytes; it has {as_bytes(active.size_bytes)})"
     ways = [size]
     idle_roll_at_ms = active.idle_roll_at_ms
-    # `segment.ms` takes effect only with a record, and is omitted if the idle roll comes first.
+    # `segment.ms` is not mentioned if the idle roll comes first.
     if idle_roll_at_ms is None or active.roll_after_ms < idle_roll_at_ms:
         wait_ms = active.roll_after_ms - now_ms
         record = (
@@ -194,11 +202,12 @@ def _paused(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
 
 
 def _being_copied(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
+    """Explains a segment whose copy is under way, or returns None if no copy has started."""
     work = evidence.work
     if work is None:
         return None
-    stored = [copy.metadata.start_offset for copy in work.uncommitted.values()]
-    if segment.start_offset in stored:
+    unconfirmed_starts = [copy.metadata.start_offset for copy in work.uncommitted.values()]
+    if segment.start_offset in unconfirmed_starts:
         text = "it is uploaded, but not yet committed in metadata"
         return _explanation(segment, WhyReason.COPY_UNCONFIRMED, text)
     if segment.start_offset in (copy.start_offset for copy in work.stored.values()):
@@ -236,12 +245,14 @@ def _waiting(evidence: Evidence, segment: LocalSegment) -> Explanation:
         return _explanation(segment, WhyReason.LEADER_UNKNOWN, text)
     next_to_copy = evidence.highest_remote_offset() + 1
     if segment.start_offset > next_to_copy and not isinstance(evidence.log, Unknown):
+        # Offsets that the leader has deleted are not copied, so the segment does not wait for them.
         next_to_copy = max(
             next_to_copy, evidence.log.log_start_offset, evidence.log.local_log_start_offset
         )
     if segment.start_offset > next_to_copy:
         text = f"copying resumes at offset {next_to_copy}; the copy task is {next_run(task)}"
         return _explanation(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
+    # `deferred` says why the task's last run had to stop: the quota, or its broker's upload slots.
     if task.deferred is Deferral.COPY_QUOTA and not task.running:
         text = f"the copy quota is exhausted; the copy is {next_run(task)}"
         return _explanation(segment, WhyReason.WAITING_FOR_COPY_QUOTA, text)

@@ -7,6 +7,7 @@
 
 from aquifer_core.errors import ErrorReason
 from aquifer_core.remote_log.lineage import last_offset_in
+from aquifer_core.remote_log.local_log import LogDescription
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.amounts import as_bytes, as_duration
@@ -114,13 +115,19 @@ def _unfinished_copy(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> E
 
 
 def _finished(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
-    """Explains a finished segment: either its deletion is due or held up, or retention keeps it."""
+    """Explains a finished segment: either its deletion is due, or retention keeps it.
+
+    If something stops the expiration task (`held_up`), that is reported in place of a due deletion.
+    """
     held_up = _held_up(evidence, segment)
     if evidence.plan is None:
-        unknown = evidence.log if isinstance(evidence.log, Unknown) else evidence.listing
-        if held_up is None and isinstance(unknown, Unknown):
-            return _explanation(segment, unknown.reason, unknown.text)
-        return held_up or _due(evidence, segment, "the retention settings are unknown")
+        if held_up is not None:
+            return held_up
+        # The plan is usually missing because the log or the listing could not be looked up.
+        for lookup in (evidence.log, evidence.listing):
+            if isinstance(lookup, Unknown):
+                return _explanation(segment, lookup.reason, lookup.text)
+        return _due(evidence, segment, "the retention settings are unknown")
     for candidate in evidence.plan.candidates:
         if candidate.metadata.segment_id == segment.segment_id:
             return held_up or _due(evidence, segment, candidate.reason.value)
@@ -156,21 +163,19 @@ def _due(evidence: Evidence, segment: RemoteLogSegmentMetadata, why: str) -> Exp
 
 
 def _kept(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
-    """Explains why retention does not delete a finished segment."""
+    """Explains why retention does not delete a finished segment.
+
+    The first cause that applies is given: an earlier copy is in progress, the segment is outside the
+    leader's lineage, the topic has no retention limit, an older segment must be deleted first, or
+    the segment has not reached a limit.
+    """
     log, retention = evidence.log, evidence.retention
     copy_start_offset = None if isinstance(evidence.listing, Unknown) else evidence.listing.copying
     if copy_start_offset is not None and segment.start_offset >= copy_start_offset:
         text = f"retention stops at the copy in progress at {copy_start_offset}"
         return _explanation(segment, WhyReason.BEHIND_COPY_IN_PROGRESS, text)
     if not isinstance(log, Unknown) and not is_in_lineage(log, segment):
-        text = f"the leader's log ends at {log.log_end_offset}, epochs {log.lineage()}"
-        last_valid_offset = last_offset_in(segment, log.leader_epochs)
-        if last_valid_offset is not None and last_valid_offset < segment.end_offset:
-            text += (
-                f"; offsets up to {last_valid_offset} are in its lineage and can be read, the rest was given up."
-                " The segment is deleted once the log start has passed its end"
-            )
-        return _explanation(segment, WhyReason.BEYOND_LOG_END, text)
+        return _outside_lineage(log, segment)
     if evidence.config is not None and evidence.config.is_linked:
         text = "a link copies the topic, so it keeps what its source keeps"
         return _explanation(segment, WhyReason.RETENTION_UNLIMITED, text)
@@ -191,6 +196,18 @@ def _kept(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
     return _explanation(segment, WhyReason.RETENTION_NOT_REACHED, text)
 
 
+def _outside_lineage(log: LogDescription, segment: RemoteLogSegmentMetadata) -> Explanation:
+    """Explains a segment that has records which are not in the leader's log."""
+    text = f"the leader's log ends at {log.log_end_offset}, epochs {log.lineage()}"
+    last_valid_offset = last_offset_in(segment, log.leader_epochs)
+    if last_valid_offset is not None and last_valid_offset < segment.end_offset:
+        text += (
+            f"; offsets up to {last_valid_offset} are in its lineage and can be read, the rest was given up."
+            " The segment is deleted once the log start has passed its end"
+        )
+    return _explanation(segment, WhyReason.BEYOND_LOG_END, text)
+
+
 def _blocking_segment(
     evidence: Evidence, segment: RemoteLogSegmentMetadata, retention_ms: int
 ) -> RemoteLogSegmentMetadata | None:
@@ -201,9 +218,11 @@ def _blocking_segment(
     listing = evidence.listing
     if isinstance(evidence.log, Unknown) or isinstance(listing, Unknown) or retention_ms < 0:
         return None
-    if segment.age_mark_ms > evidence.now_ms - retention_ms or listing.staying is None:
+    has_expired = segment.age_mark_ms <= evidence.now_ms - retention_ms
+    first_unexpired = listing.staying
+    if not has_expired or first_unexpired is None:
         return None
-    return listing.staying if listing.staying.start_offset < segment.start_offset else None
+    return first_unexpired if first_unexpired.start_offset < segment.start_offset else None
 
 
 def _age(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> str:

@@ -30,10 +30,13 @@ async def explain_rewrites(
         backlog, obstacle = await task.survey(assignment)
     except AquiferError:
         return []  # the other explanations name the service that is unavailable
-    pending, state = backlog.due or backlog.waiting, evidence.tasks.get(TaskType.REWRITE)
+    pending = backlog.due or backlog.waiting
+    state = evidence.tasks.get(TaskType.REWRITE)
     if not pending:
         return []
-    is_compaction = backlog.limits.config.compact and bool(backlog.compaction or not backlog.merges)
+    # A compacted topic's pending work is compaction, unless only merges are due.
+    only_merges_are_due = bool(backlog.merges) and not backlog.compaction
+    is_compaction = backlog.limits.config.compact and not only_merges_are_due
     subject = f"{'compaction' if is_compaction else 'merging'} of {_amount(pending)}"
     failing_state = state if state and state.consecutive_failures else None
     for_ms = None
@@ -42,21 +45,14 @@ async def explain_rewrites(
         since_ms = assignment.work.rewrite_blocked_ms
         for_ms = None if since_ms is None else max(0, evidence.now_ms - since_ms)
     elif failing_state:
-        reason, text, for_ms = (
-            WhyReason.REWRITE_FAILING,
-            f"{subject} is failing",
-            failing_state.without_success_ms,
-        )
+        reason, text = WhyReason.REWRITE_FAILING, f"{subject} is failing"
+        for_ms = failing_state.without_success_ms
     elif backlog.due:
-        reason, text = (
-            WhyReason.REWRITE_DUE,
-            f"{subject} is {'in progress' if state and state.running else 'due'}",
-        )
+        reason = WhyReason.REWRITE_DUE
+        text = f"{subject} is {'in progress' if state and state.running else 'due'}"
     else:
-        reason, text = (
-            WhyReason.REWRITE_NOT_DUE,
-            f"{subject} waits for {_awaited(backlog, evidence.now_ms)}",
-        )
+        reason = WhyReason.REWRITE_NOT_DUE
+        text = f"{subject} waits for {_awaited(backlog, evidence.now_ms)}"
     return [
         Explanation(
             question=WhyQuestion.NOT_REWRITTEN,

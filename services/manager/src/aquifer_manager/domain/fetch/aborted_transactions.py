@@ -60,13 +60,15 @@ class AbortedTransactions:
     ) -> tuple[AbortedTransaction, ...]:
         """Returns the distinct aborted transactions in up to `max_bytes` of a segment, from `fetch_offset`.
 
-        The result may include transactions after that range, which consumers ignore. No index is
-        read if no segment from this one on has a transaction index. Markers beyond the point where
-        the lineage leaves a segment are ignored. `last_offset` is that point in the first segment,
-        if the caller knows it.
+        It reads the transaction index of this segment, and then those of later segments, until all
+        transactions of the range have ended. Segments without such an index are skipped. The result
+        may include transactions after the range, which consumers ignore.
+
+        An unclean election may have given up the end of a segment, and the markers there are
+        ignored. `last_offset` is the first segment's last valid offset, if the caller knows it.
 
         If the index of a later segment is lost, the producer snapshots are used instead, provided
-        that they leave no transaction undecided.
+        that they have the outcome of every open transaction.
 
         Raises:
             RemoteResourceNotFoundError, CorruptDataError: An index is lost, and may have decided a
@@ -91,8 +93,9 @@ class AbortedTransactions:
                     open_transactions = (
                         None if current is segment else await self._open_before(search, current)
                     )
-                    # A smaller read could not stay below an undecided transaction either: after a
-                    # compaction gap, even the first batch may be part of it.
+                    # With an unknown outcome, the read must fail. Ending it before that transaction
+                    # would not be safe, because after a compaction gap even the first batch may
+                    # belong to the transaction.
                     if open_transactions is None or open_transactions.undecided:
                         raise
                     found.update(dict.fromkeys(open_transactions.aborted))
@@ -119,9 +122,12 @@ class AbortedTransactions:
     ) -> OpenAtEnd | None:
         """Returns the searched segment's transactions that may end in the `lost` segment or later.
 
-        `lost` is a later segment whose transaction index cannot be read. The result comes from
-        producer snapshots, and keeps the searched segment readable. It is None if that segment has
-        no valid snapshot.
+        `lost` is a later segment whose transaction index cannot be read, so producer snapshots are
+        used in its place. The searched segment's snapshot lists the transactions that are open at
+        that segment's end. Those without a recorded outcome are `undecided`. The snapshot just
+        before `lost` then shows which of them have ended in between, and these are left out.
+
+        Returns None if the searched segment has no valid snapshot.
         """
         segment = search.segment
         last_offset = readable_until(segment, search.lineage.entries, search.fetch_offset)
@@ -130,6 +136,7 @@ class AbortedTransactions:
         open_at_own_end = await self._open_at_end(segment)
         offset_before_lost = lost.start_offset - 1
         epoch = search.lineage.epoch_for_offset(offset_before_lost)
+        # A second snapshot helps only if something is undecided, and segments lie in between.
         if (
             open_at_own_end is None
             or not open_at_own_end.undecided
@@ -178,9 +185,10 @@ class AbortedTransactions:
     ) -> RemoteLogSegmentMetadata | None:
         """Returns the first segment at or after `offset` that may have a transaction index, or None.
 
-        Results are not cached. A result of None covers only what was remote at the time, so caching
-        it would miss the transactions of a segment that was since copied and deleted locally. Other
-        results are rare. `FetchService` hides the latency instead.
+        Results are not cached. A cached None would go stale once a new segment is copied and
+        deleted locally, and that segment's aborted transactions would then be missed. Other results
+        are too rare to be worth caching. `FetchService` hides the latency by running the search
+        alongside the read.
         """
         return await self._finder.next_with_transactions(
             search.segment.topic_id_partition,
@@ -193,9 +201,9 @@ class AbortedTransactions:
 def upper_bound_offset(index: OffsetIndex, fetch_offset: int, max_bytes: int) -> int | None:
     """Returns an exclusive bound on the offsets in a read of `max_bytes`; None for the segment's end.
 
-    The bytes are counted from the first index entry at or after `fetch_offset`. The read's first
-    batch starts at or before that entry, and entries lie on batch boundaries, so the bound also
-    holds for a first batch that is larger than `max_bytes`.
+    The bytes are counted from the first index entry at or after `fetch_offset`. The read starts at
+    or before that entry, so the bound may be too high but is never too low. Index entries lie on
+    batch boundaries, so the bound also covers a first batch that is larger than `max_bytes`.
     """
     slot = bisect_left(index, fetch_offset, key=lambda entry: entry.offset)
     if slot == len(index):

@@ -76,7 +76,10 @@ class FetchService:
         self._unlimited = ByteQuota(None, reason=ErrorReason.FETCH_QUOTA, clock=clock)
 
     async def plan(self, request: FetchRequest, timeout_s: float) -> FetchPlan:
-        """Plans a fetch; the caller reads the data from storage, up to where its lineage leaves the segment.
+        """Returns the plan for a fetch, with which the broker reads the data from storage itself.
+
+        The broker must stop where its lineage leaves the segment. The fetch quota is charged with
+        the most that one read of the segment can return.
 
         Raises:
             OffsetOutOfRangeError: the offset is not remote.
@@ -104,11 +107,11 @@ class FetchService:
     async def fetch(
         self, request: FetchRequest, timeout_s: float
     ) -> AsyncGenerator[FetchPlan | Piece]:
-        """Yields the plan, then the record batches as they arrive from storage, up to where the
-        lineage leaves the segment.
+        """Yields the plan, and then the record batches as they arrive from storage.
 
-        A gap at a segment's end is skipped, and the plan names the next segment. A plan without a
-        segment has no data.
+        The batches come from one segment, and end where the lineage leaves it. If compaction has
+        left no record from the offset to the end of its segment, the next segment is read instead,
+        and the plan names that one. No data follows a plan without a segment.
 
         Raises:
             OffsetOutOfRangeError: the offset is not remote.
@@ -178,6 +181,7 @@ class FetchService:
                 return
             except RemoteResourceNotFoundError:
                 # Deleted between the lookup and the read: metadata may know another copy.
+                # `reading.plan` is set once data has been delivered, and cannot change after that.
                 if fresh or reading.plan is not None:
                     raise
                 fresh = True
@@ -220,8 +224,9 @@ class FetchService:
                     async for piece in rest:
                         yield piece
             if reading.plan is not None:
-                return
+                return  # The plan and the records have been delivered.
             if (offset := await reader.offset_after_gap(plan)) is None:
+                # There is no gap. The read was empty because the next batch exceeds `max_bytes`.
                 plan = full_plan
                 break
             plan = await self._following(request, offset, fresh=fresh)
@@ -243,7 +248,8 @@ class FetchService:
 
     async def _plan_once(self, request: FetchRequest) -> FetchPlan | None:
         """Plans a run if the request asks for one, and else a single read; None if nothing is remote."""
-        # With a quota, every read must go through the manager.
+        # A broker reuses the plan of a run for `reach_bytes` without asking the manager again. That
+        # would bypass the quota, so a limited fetch gets a plan for one read.
         if request.reach_bytes > 0 and not self._quota_of(request).is_limited:
             run = await self._finder.run(request)
             if run is not None:
@@ -286,7 +292,10 @@ class FetchService:
     async def _located(
         self, request: FetchRequest, leader_epoch: int, offset: int, *, fresh: bool = False
     ) -> FetchPlan | None:
-        """Returns a bare plan for the remote segment that holds an offset, or None if there is none."""
+        """Returns a plan for the remote segment that holds an offset, or None if there is none.
+
+        The plan has no aborted transactions and no next segment yet.
+        """
         segment = await self._lookup.find(
             request.topic_id_partition,
             leader_epoch,
@@ -316,12 +325,12 @@ class FetchService:
         """Returns the plan that continues at `offset`, after a gap at the end of a segment.
 
         If no remote segment holds the offset, the plan has no segment, and the broker continues in
-        its local log. That is an error if the local log starts after the offset.
+        its local log. If the local log starts after the offset, the broker would skip the records
+        in between, so `OffsetOutOfRangeError` is raised instead.
         """
         epoch = request.epochs().epoch_for_offset(offset)
         plan = None if epoch is None else await self._located(request, epoch, offset, fresh=fresh)
         if plan is None and epoch is not None and offset < (request.local_log_start_offset or 0):
-            # The broker would continue in its local log, and skip the segments in between.
             raise _not_remote(
                 replace(request, fetch_offset=offset, leader_epoch=epoch), fresh=False
             )
@@ -344,7 +353,11 @@ class FetchService:
 
 
 def _in_lineage(request: FetchRequest, run: SegmentRun) -> list[RemoteLogSegmentMetadata]:
-    """Returns a run's segments, without those that its epoch's leader wrote after the lineage left that epoch."""
+    """Returns a run's segments, without those that an unclean election gave up.
+
+    The old leader may have copied segments beyond the offset at which the next epoch of the lineage
+    begins. The first segment is always returned.
+    """
     first, *following = run.segments
     later = (entry.start_offset for entry in request.lineage if entry.epoch > request.leader_epoch)
     end = min(later, default=None)

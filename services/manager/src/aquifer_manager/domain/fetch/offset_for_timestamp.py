@@ -108,6 +108,7 @@ class OffsetForTimestamp:
             )
             if segment is None or segment.start_offset >= query.local_log_start_offset:
                 return None
+            # An unclean election may have given up the segment's records after `last_offset`.
             last_offset = last_offset_in(segment, lineage)
             if last_offset is None or last_offset < min_offset:
                 # Only a plugin that ignores the lineage returns such a segment.

@@ -80,10 +80,12 @@ class SegmentFinder:
             return self._metadata.remote_log_segment_metadata(tip, leader_epoch, offset)
 
         def search_index(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
+            """Returns the indexed segment, or None for an offset that is only on the broker."""
             covered = index.find_by_offset(offset)
             is_local = local_log_start_offset is not None and offset >= local_log_start_offset
             if covered is None and is_local:
                 return None
+            # The indexed segment counts only if it has the offset in the requested leader epoch.
             lineage = (LeaderEpochEntry(leader_epoch, offset),)
             if covered is None or valid_until(covered.metadata, lineage, offset) is None:
                 raise _NotIndexedError
@@ -97,8 +99,8 @@ class SegmentFinder:
     async def run(self, request: FetchRequest) -> SegmentRun | None:
         """Finds a sequential reader's next segments in the local index, or else in metadata.
 
-        Nothing is cached, because the absence of a transaction index can go stale; see
-        `AbortedTransactions`.
+        Nothing is cached. A run also says whether any later segment has aborted transactions, and
+        that can change with each copy.
 
         Returns:
             None if metadata does not respond but the index has entries. The caller can then plan a
@@ -114,6 +116,7 @@ class SegmentFinder:
             )
 
         def search_index(index: RemoteIndex) -> None:
+            """Answers None if the index has entries. `_indexed_run` has found no run in them."""
             if index.start_offset is None:
                 raise _NotIndexedError
 
@@ -187,16 +190,17 @@ class SegmentFinder:
         self, tip: TopicIdPartition, lineage: Sequence[LeaderEpochEntry], offset: int
     ) -> RemoteLogSegmentMetadata | None:
         """Asks metadata for the next segment with a transaction index, epoch by epoch from that of the offset."""
-        # An epoch ends where the next one starts, so the last epoch has no entry here.
-        ends = [entry.start_offset for entry in lineage[1:]]
+        next_starts = [entry.start_offset for entry in lineage[1:]]
         for number, entry in enumerate(lineage):
-            if number < len(ends) and ends[number] <= offset:
+            # An epoch ends where the next one starts. The last epoch has no end.
+            epoch_end = next_starts[number] if number < len(next_starts) else None
+            if epoch_end is not None and epoch_end <= offset:
                 continue
             segment = await self._metadata.next_segment_with_txn_index(
                 tip, entry.epoch, max(offset, entry.start_offset)
             )
-            # The epoch's leader may have written segments after the lineage left the epoch.
-            if segment is not None and (number == len(ends) or segment.start_offset < ends[number]):
+            # A segment beyond the epoch's end has records that an unclean election gave up.
+            if segment is not None and (epoch_end is None or segment.start_offset < epoch_end):
                 return segment
         return None
 
@@ -243,11 +247,17 @@ class SegmentFinder:
 
 
 def _run(request: FetchRequest, index: RemoteIndex) -> SegmentRun:
-    """The run from an offset, if the index covers all of the lineage's remote data from there."""
+    """Returns the run that begins at the request's offset, from the index.
+
+    Raises:
+        _NotIndexedError: The index may lack some of the lineage's remote data from that offset on,
+            or has no whole segment with the offset in the request's leader epoch.
+    """
     offset, local_start = request.fetch_offset, request.local_log_start_offset
     _check_covers(index, request.lineage, offset)
     if local_start is None or index.end_offset + 1 < local_start:
-        raise _NotIndexedError
+        raise _NotIndexedError  # There may be segments between the index's end and the local log.
+    # Each entry has a segment's first and last offset in the leader epoch, and the segment.
     chain: list[tuple[int, int, RemoteLogSegmentMetadata]] = []
     for covered in islice(index.segments_from(offset), MAX_RUN_SEGMENTS):
         bounds = covered.metadata.epoch_ranges().get(request.leader_epoch)

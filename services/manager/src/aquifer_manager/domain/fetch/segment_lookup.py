@@ -33,7 +33,9 @@ class SegmentLookup:
         self._finder = finder
         self._clock = clock
         self._ttl_s = ttl_s
+        # By partition and leader epoch: the segments that were found, the most recent first.
         self._found: LRUCache[tuple[TopicIdPartition, int], list[_Found]] = LRUCache(max_entries)
+        # By partition, leader epoch and offset: until when `hint` remembers that it found nothing.
         self._absent_until_s: LRUCache[tuple[TopicIdPartition, int, int], float] = LRUCache(
             max_entries
         )
@@ -103,7 +105,10 @@ class SegmentLookup:
     def _remember(
         self, tip: TopicIdPartition, leader_epoch: int, segment: RemoteLogSegmentMetadata
     ) -> None:
-        """Caches a segment for its offsets in a leader epoch, along with the most recent other ones."""
+        """Caches a segment for its offsets in a leader epoch.
+
+        An epoch keeps only its `_KEPT_PER_EPOCH` most recently found segments.
+        """
         bounds = segment.epoch_ranges().get(leader_epoch)
         if bounds is None:
             return

@@ -52,8 +52,9 @@ class Usage:
         """
         if not _STREAMS_TOPIC.search(topic):
             return None
-        starts = (topic[:end] for end in range(len(topic) - 1, 0, -1) if topic[end] == "-")
-        return next((start for start in starts if start in self.groups), None)
+        # The longest prefix is tried first: "a-b-changelog" gives "a-b", and then "a".
+        prefixes = (topic[:end] for end in range(len(topic) - 1, 0, -1) if topic[end] == "-")
+        return next((prefix for prefix in prefixes if prefix in self.groups), None)
 
     def connect_clusters(self, chosen: Set[str]) -> list[set[str]]:
         """The topics of the Connect clusters that have a chosen one. Only a convention of names shows them."""
@@ -67,7 +68,8 @@ class Usage:
         """
         by_stem = defaultdict(set)
         for match in filter(None, map(_CONNECT_TOPIC.fullmatch, self.topics)):
-            by_stem[match[1]].add(match[0])
+            topic, stem = match[0], match[1]  # For example, "connect-offsets" and "connect".
+            by_stem[stem].add(topic)
         return [
             names
             for stem, names in by_stem.items()
@@ -76,6 +78,8 @@ class Usage:
 
     def _uses(self, chosen: Set[str]) -> Iterator[tuple[str, str]]:
         """Yields each topic that a client of the `chosen` topics uses, with a description of the client."""
+        # The groups that move are those that read a chosen topic, and the Streams applications
+        # that own one.
         groups = self.readers(chosen) | set(filter(None, map(self.application, chosen)))
         for topic in self.topics:
             if (application := self.application(topic)) in groups:

@@ -138,6 +138,7 @@ def needed_topics(
         patterns: The link's compiled patterns.
         needed: For each such topic, a description of one client that uses it.
     """
+    # The topics, by their client and by whether the link copies them.
     by_client: dict[tuple[str, bool], list[str]] = {}
     for topic, client in needed.items():
         by_client.setdefault((client, patterns.has_topic(topic)), []).append(topic)
@@ -145,7 +146,8 @@ def needed_topics(
         topic.replace(".", r"\.") for topic in needed if not patterns.has_topic(topic)
     )
     wider_pattern = "|".join([pattern, *unlinked_names])
-    options = f"--topics {shell_word(wider_pattern) if len(wider_pattern) < _MAX_PATTERN_CHARS else 'PATTERN'}"
+    is_short = len(wider_pattern) < _MAX_PATTERN_CHARS
+    options = f"--topics {shell_word(wider_pattern) if is_short else 'PATTERN'}"
     if any(map(patterns.excludes, needed)):
         options += " --exclude PATTERN"
     widen_remedy = f"add them with `aquifer link alter {shell_arguments(link, options=options)}`"
@@ -271,7 +273,10 @@ def expiring_offsets(counts: Mapping[str, int]) -> list[Item]:
 
 
 def shortlist(items: Iterable[Item], accepted: Collection[str] = ()) -> list[Item]:
-    """Returns the first few items of each kind that is not accepted, in the order of the kinds."""
+    """Returns the first few distinct items of each kind, in the order of the kinds.
+
+    The kinds in `accepted` are left out. If a kind has more items, one further item counts them.
+    """
     by_kind: dict[Check, dict[Item, None]] = {kind: {} for kind in Check if kind not in accepted}
     for item in items:
         if item.kind in by_kind:
@@ -291,7 +296,8 @@ def left_behind(topic: str, copied_ends: Sequence[int], source: Sequence[range])
     """Returns the number of offsets that only the source has, and a clause that names them.
 
     For each partition of a promoted topic, `copied_ends` has the end of the copied offsets, and
-    `source` has the source's offsets. Nothing was copied of a partition beyond `copied_ends`.
+    `source` has the source's offsets. The source may have more partitions than `copied_ends`, and
+    nothing was copied of those.
     """
     ends = [*copied_ends, *[0] * (len(source) - len(copied_ends))]
     missing = {
@@ -300,8 +306,9 @@ def left_behind(topic: str, copied_ends: Sequence[int], source: Sequence[range])
         if offsets.stop > end
     }
     texts = [f"{offsets_text(offsets)} of {topic}-{number}" for number, offsets in missing.items()]
-    # `named` returns "offsets: ..." or nothing, and the clause has no colon.
-    return sum(map(len, missing.values())), "".join(named("offsets", texts)).replace(":", "", 1)
+    # `named` returns one text, "offsets: ...", or none. The clause is that text without its colon.
+    clause = "".join(named("offsets", texts)).replace(":", "", 1)
+    return sum(map(len, missing.values())), clause
 
 
 def _items(kind: Check, what: str, names: Collection[str], remedy: str) -> list[Item]:

@@ -16,6 +16,7 @@ class Completeness:
 
     def __init__(self, complete_ms: int) -> None:
         self.complete_ms = complete_ms
+        # Pairs of a source's end offset that the copy has not reached, and when it was seen.
         self._marks: list[tuple[int, int]] = []
 
     def saw(self, end_offset: int, at_ms: int) -> None:
@@ -23,8 +24,10 @@ class Completeness:
 
         Once `_MAX_MARKS` ends are waiting for the copy, every second one is dropped.
         """
-        marks = [mark for mark in self._marks if mark[0] < end_offset]
-        self._marks = [*(marks[::2] if len(marks) >= _MAX_MARKS else marks), (end_offset, at_ms)]
+        earlier = [(offset, seen_ms) for offset, seen_ms in self._marks if offset < end_offset]
+        if len(earlier) >= _MAX_MARKS:
+            earlier = earlier[::2]
+        self._marks = [*earlier, (end_offset, at_ms)]
 
     def reached(self, end_offset: int) -> None:
         """Advances `complete_ms`, given that the copy has the source's records up to `end_offset`."""

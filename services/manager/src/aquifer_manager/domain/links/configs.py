@@ -83,15 +83,17 @@ class LinkedConfigs:
         }
         is_tiered = is_true(values, REMOTE_STORAGE_ENABLE)
         copied_keys = (set_on_topic & TOPIC_DEFINITIONS.keys()) | (_EFFECTIVE & values.keys())
+        # A fetch may be slow if the source is a broker node, whose keys start with "aquifer.", or
+        # if any vendor's switch for tiered storage is on.
+        may_read_slowly = any(
+            key.startswith("aquifer.") or (_TIERING.search(key) and is_true(values, key))
+            for key in values
+        )
         return cls(
             copied={key: values[key] for key in sorted(copied_keys)} | equivalent_configs(values),
             unknown=tuple(sorted(set_on_topic - copied_keys)),
             is_tiered=is_tiered,
-            # A key that starts with "aquifer." shows that the source is a broker node.
-            reads_at_once=not any(
-                key.startswith("aquifer.") or (_TIERING.search(key) and is_true(values, key))
-                for key in values
-            ),
+            reads_at_once=not may_read_slowly,
         )
 
     @property
@@ -121,14 +123,14 @@ class LinkedConfigs:
         """Returns the configs with which the topic behaves here as it does at the source.
 
         `overridden` are the keys for which this cluster sets a default that the source may not
-        know. Each gets an explicit value that cancels that default: the source's retention (rounded
-        up to minutes, and at least 1), or the built-in limit on a record's size.
+        know. For example, a default `remote.log.retention.minutes` would replace the retention that
+        the topic has at the source. Each such key therefore gets an explicit value: the source's
+        retention (at least 1), or the built-in limit on a record's size.
         """
         age_ms, size_bytes = self.retention_ms, self.retention_bytes
+        minutes = INT_MAX if age_ms is None else -(-age_ms // _MS_PER_MINUTE)  # It is rounded up.
         limits = {
-            REMOTE_MINUTES: INT_MAX
-            if age_ms is None
-            else min(INT_MAX, -(-age_ms // _MS_PER_MINUTE)),
+            REMOTE_MINUTES: min(INT_MAX, minutes),
             REMOTE_BYTES: LONG_MAX if size_bytes is None else size_bytes,
             _RECORD_BYTES: TOPIC_DEFINITIONS[_RECORD_BYTES].default,
         }

@@ -27,7 +27,10 @@ def lost_offset(
     *,
     had_diverged: bool,
 ) -> int | None:
-    """Returns an offset of the copy at or before which the source has lost records, or None.
+    """Checks whether the source has lost records that the copy has, as after an unclean election.
+
+    Returns None if it has not. Otherwise it returns an offset of the copy, and the loss begins at
+    or before that offset.
 
     Args:
         source: The offsets of the source's log.
@@ -39,16 +42,19 @@ def lost_offset(
             deleted the copy's last offset.
     """
     last_copied, has_records = copy.end_offset - 1, copy.start_offset < copy.end_offset
-    if copy.last_epoch > leader_epoch:
+    if copy.last_epoch > leader_epoch:  # The source has gone back to an earlier leader epoch.
         return last_copied
     if had_diverged and has_records and not is_comparable(copy, source.start):
         return last_copied
-    shared_end = source.stop
-    if epoch_end is not None and epoch_end[1] >= 0:
-        # If the source lacks the copy's last epoch, it has lost at least the last copied record.
-        shared_end = (
-            epoch_end[1] if epoch_end[0] == copy.last_epoch else min(epoch_end[1], last_copied)
-        )
+    # The source and the copy may have the same records only below `shared_end`.
+    source_epoch, source_epoch_end = epoch_end or (-1, -1)
+    if source_epoch_end < 0:
+        shared_end = source.stop
+    elif source_epoch == copy.last_epoch:
+        shared_end = source_epoch_end
+    else:
+        # The source lacks the copy's last epoch, so it has lost at least the last copied record.
+        shared_end = min(source_epoch_end, last_copied)
     return shared_end if shared_end <= last_copied else None
 
 

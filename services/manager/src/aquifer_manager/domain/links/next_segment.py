@@ -67,7 +67,10 @@ class NextSegment:
     def __init__(
         self, log_start_offset: int, before: CopyEnd, last_epoch: int, file: IO[bytes]
     ) -> None:
-        """`last_epoch` is the highest leader epoch that the log has ever had, or -1."""
+        """Begins an empty segment in the scratch `file`, after `before`, the log's present end.
+
+        `last_epoch` is the highest leader epoch that the log has ever had, or -1.
+        """
         self.end = CopyEnd(
             offset=before.offset,
             lineage=LeaderEpochCache(before.lineage.entries),
@@ -77,9 +80,9 @@ class NextSegment:
         self.beyond: int | None = None
         self.written_offset = -1
         self._start = before.offset
-        self._is_first = log_start_offset == before.offset
-        self._epoch = max(last_epoch, 0)
-        self._epochs: dict[int, int] = {}
+        self._is_first = log_start_offset == before.offset  # The log is empty so far.
+        self._epoch = max(last_epoch, 0)  # The leader epoch at the log's end.
+        self._epochs: dict[int, int] = {}  # The start offset of each leader epoch in this segment.
         self._scratch = file
         self._file: SegmentFile | None = None
 
@@ -117,7 +120,9 @@ class NextSegment:
                 is_compacted |= batch.record_count <= batch.last_offset_delta
                 self._append(batch)
         except CorruptRecordError as error:
-            if (magic := data[position + _MAGIC_POSITION :][:1]) not in (b"\0", b"\1"):
+            # An old message format looks corrupt. Its magic byte shows it, and gets a clearer error.
+            magic = data[position + _MAGIC_POSITION :][:1]
+            if magic not in (b"\0", b"\1"):
                 raise
             raise CorruptRecordError(
                 f"the records at offset {self.end.offset} have message format v{magic[0]}, and only v2 can be copied;"
@@ -132,8 +137,8 @@ class NextSegment:
     def abort_transactions(self, leader_epoch: int, now_ms: int) -> None:
         """Appends an abort marker for each open transaction.
 
-        `leader_epoch` is this cluster's, so that the source's log never seems to continue after the
-        markers.
+        The markers get `leader_epoch`, which is an epoch of this cluster and not of the source.
+        Later batches of the source thus cannot be mistaken for a continuation of this log.
         """
         for producer in list(self.end.transactions.values()):
             marker = encode_end_txn_batch(
@@ -179,6 +184,7 @@ class NextSegment:
             # DeleteRecords can put the log start inside a batch, which is copied whole.
             self._start = self.end.offset = min(self._start, base_offset)
             self.end.lineage.clear()
+        # A batch without a leader epoch has -1, and counts as part of the present epoch.
         if base_offset < self.end.offset or 0 <= epoch < self._epoch:
             raise DivergedError(
                 f"the source has a batch of leader epoch {epoch} at offset {base_offset},"
@@ -199,7 +205,8 @@ class NextSegment:
         self.end.offset = batch.next_offset
 
     def _begin_epoch(self, entry: LeaderEpochEntry) -> None:
-        self._epoch, self._epochs[entry.epoch] = entry.epoch, entry.start_offset
+        self._epoch = entry.epoch
+        self._epochs[entry.epoch] = entry.start_offset
         self.end.lineage.assign(entry.epoch, entry.start_offset)
 
     def _note_transaction(self, batch: RecordBatch, file: SegmentFile) -> None:
@@ -212,6 +219,9 @@ class NextSegment:
         open_transaction = transactions.get(producer_id)
         if not batch.is_control:
             if batch.record_count:
+                first_offset = batch.base_offset
+                if open_transaction:
+                    first_offset = open_transaction.current_txn_first_offset
                 transactions[producer_id] = ProducerSnapshotEntry(
                     producer_id,
                     batch.producer_epoch,
@@ -219,9 +229,7 @@ class NextSegment:
                     batch.last_offset,
                     batch.last_offset_delta,
                     batch.max_timestamp_ms,
-                    current_txn_first_offset=open_transaction.current_txn_first_offset
-                    if open_transaction
-                    else batch.base_offset,
+                    current_txn_first_offset=first_offset,
                 )
         elif open_transaction is not None:
             if (marker := marker_of(batch)) is None:
@@ -260,9 +268,10 @@ def may_be_same_batch(ours: RecordBatch, theirs: RecordBatch) -> bool:
     if is_filler(ours) or is_filler(theirs):
         return True
     if ours.last_offset < theirs.base_offset or theirs.last_offset < ours.base_offset:
-        return True
+        return True  # They do not overlap, so one side has dropped the batch that the other has.
     if _origin(ours) != _origin(theirs):
         return False
+    # Compaction changes the checksum when it removes a record or sets a delete horizon.
     are_untouched = all(
         batch.record_count > batch.last_offset_delta and not batch.has_delete_horizon
         for batch in (ours, theirs)

@@ -10,7 +10,10 @@ _ANONYMOUS: Final = "User:ANONYMOUS"
 
 
 def readable_by_all(acls: Collection[Acl], topics: Iterable[str]) -> dict[str, bool | None]:
-    """Returns for each topic whether anonymous clients may read it from any host, with none denied.
+    """Returns for each topic whether everyone may read it.
+
+    That needs an ACL that lets anonymous clients read from any host, and no ACL that denies reading
+    to any user or host.
 
     The value is None for a topic without an ACL, which Kafka denies unless
     `allow.everyone.if.no.acl.found` is set.

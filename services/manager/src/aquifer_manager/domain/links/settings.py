@@ -1,6 +1,7 @@
 """Finds the settings with which this cluster would refuse a client of the source, or forget its data sooner."""
 
 from collections.abc import Collection, Iterator, Mapping
+from itertools import product
 from typing import Final
 
 from aquifer_core.cluster_metadata.links import CLIENT_SETTINGS, LOWER_LIMITS
@@ -30,11 +31,13 @@ def stricter_settings(
         if kind in ("share", "consumer") and kind not in group_types:
             continue
         there = sorted({values[key] for values in theirs if key in values})
+        # A feature that this cluster lacks counts as switched off here.
         here = {"false"} if key in _LACKING else {values[key] for values in ours if key in values}
-        pairs = ((one, other) for one in sorted(here) for other in there)
-        if pair := next((pair for pair in pairs if _is_stricter(key, *pair)), None):
-            own = "not supported" if key in _LACKING else pair[0]
-            yield f"{key} is {own} here, and {shortened(pair[1], 200)} at the source"
+        for our_value, their_value in product(sorted(here), there):
+            if _is_stricter(key, our_value, their_value):
+                own = "not supported" if key in _LACKING else our_value
+                yield f"{key} is {own} here, and {shortened(their_value, 200)} at the source"
+                break  # One example is enough for a setting.
 
 
 def _is_stricter(key: str, ours: str, theirs: str) -> bool:

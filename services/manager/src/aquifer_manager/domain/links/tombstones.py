@@ -84,11 +84,14 @@ class Comparison:
         return self.is_hopeless or any(at >= log_start_offset for at in self._removed.values())
 
     def _take(self, batch: RecordBatch, original: RecordBatch | None) -> None:
+        """Processes one batch of the copy. `original` is the source's version, or None if dropped.
+
+        The writes of a transaction are applied only at its commit marker. A batch is not opened if
+        the source has all its records and no key is in doubt, because it could change nothing.
+        """
         if batch.is_control:
-            writes, marker = (
-                self._undecided.pop(batch.producer_id, ()),
-                marker_of(batch) if batch.record_count else None,
-            )
+            writes = self._undecided.pop(batch.producer_id, ())
+            marker = marker_of(batch) if batch.record_count else None
             if marker is not None and marker.control_type is ControlRecordType.COMMIT:
                 self._apply(writes)
         elif self.has_doubt or original is None or original.record_count < batch.record_count:
@@ -98,7 +101,11 @@ class Comparison:
                 self._apply(_writes(batch, original))
 
     def _apply(self, writes: Iterable[_Write]) -> None:
-        """Lets each write replace its key's earlier removed value, and records it if it is removed too."""
+        """Updates the keys that are in doubt.
+
+        A later write of a key explains why the source has removed the earlier value, which ends the
+        doubt. If the source has removed the later write too, the key is in doubt again.
+        """
         for key, offset, is_removed in writes:
             if self._removed.get(key, -1) < offset:
                 self._removed.pop(key, None)
@@ -112,8 +119,10 @@ def _writes(batch: RecordBatch, original: RecordBatch | None) -> Iterator[_Write
     `original` is the source's version of the batch, or None if the source has dropped it.
     """
     is_whole = original is not None and original.record_count >= batch.record_count
+    # The source's batch is opened only if compaction has removed some of its records.
     kept = set() if is_whole or original is None else {one.offset for one in open_batch(original)}
     for record in open_batch(batch):
         if record.key is not None:
-            is_removed = not (is_whole or record.offset in kept or record.value is None)
+            is_at_source = is_whole or record.offset in kept
+            is_removed = not is_at_source and record.value is not None  # A tombstone is no value.
             yield hashlib.blake2b(record.key, digest_size=16).digest(), record.offset, is_removed

@@ -73,7 +73,7 @@ class BatchedBrokers:
         self._clock = clock
         self._keep_s = keep_s
         self._max_logs = max_logs
-        self._asked: dict[str, _BrokerRequests] = {}
+        self._asked: dict[str, _BrokerRequests] = {}  # The key is the broker's address.
         self._expected: Expected = lambda _: ()
 
     def expect(self, expected: Expected) -> None:
@@ -109,7 +109,7 @@ class BatchedBrokers:
             return
         asked.sender.cancel()
         await asyncio.gather(asked.sender, return_exceptions=True)
-        # A task that is cancelled before it starts runs no code, not even cleanup.
+        # `_send_all` fails them itself, but not if it was cancelled before it started.
         _fail(asked.waiting, _connection_closed(address))
 
     async def describe(self, address: str, query: LogQuery) -> LogDescription | None:
@@ -127,7 +127,7 @@ class BatchedBrokers:
         answer: asyncio.Future[LogDescription | None] = asyncio.get_running_loop().create_future()
         asked.waiting.append((query, answer))
         if asked.sender is None or asked.sender.done():
-            # Use an empty context, because the call serves many runs.
+            # The sender serves many tasks, so it must not inherit this caller's context variables.
             asked.sender = asyncio.create_task(
                 self._send_all(address, asked),
                 name=f"describe logs at {address}",
@@ -179,6 +179,7 @@ class BatchedBrokers:
         except Exception as error:
             _fail(batch, error)
             return
+        # `logs` has the results for `batch` first, and then those for `ahead`.
         for (_, answer), log in zip(batch, logs, strict=False):
             if not answer.done():
                 answer.set_result(log)
@@ -194,9 +195,10 @@ class BatchedBrokers:
         asked: _BrokerRequests,
         batch: list[tuple[LogQuery, asyncio.Future[LogDescription | None]]],
     ) -> list[LogQuery]:
-        """Returns the expected queries to add to `batch`, except those that it or the cache has.
+        """Returns the queries of upcoming tasks that should be sent along with `batch`.
 
-        Their number is limited by the room in the call and in the cache.
+        Queries that are in `batch` or already prefetched are left out. The result must fit both in
+        the call and in the cache, which holds `_CALLS_AHEAD` full calls.
         """
         self._evict_stale(asked)
         cached_count = sum(map(len, asked.ahead.values()))
@@ -213,22 +215,24 @@ class BatchedBrokers:
         return list(to_prefetch)
 
     def _evict_stale(self, asked: _BrokerRequests) -> None:
-        """Evicts stale responses."""
+        """Evicts the prefetched results that are older than `keep_s`.
+
+        This scans the whole cache, so it runs at most `_EVICTIONS_PER_LIFETIME` times per `keep_s`.
+        """
         now_s = self._clock.monotonic_s()
         if now_s - asked.dropped_s < self._keep_s / _EVICTIONS_PER_LIFETIME:
             return
         asked.dropped_s = now_s
-        asked.ahead = {
-            tip: kept
-            for tip, answers in asked.ahead.items()
-            if (
-                kept := {
-                    query: known
-                    for query, known in answers.items()
-                    if now_s - known.fetched_s <= self._keep_s
-                }
-            )
-        }
+        fresh_by_partition: dict[TopicIdPartition, dict[LogQuery, _Prefetched]] = {}
+        for tip, answers in asked.ahead.items():
+            fresh = {
+                query: prefetched
+                for query, prefetched in answers.items()
+                if now_s - prefetched.fetched_s <= self._keep_s
+            }
+            if fresh:
+                fresh_by_partition[tip] = fresh
+        asked.ahead = fresh_by_partition
 
 
 class _BatchedLogs:

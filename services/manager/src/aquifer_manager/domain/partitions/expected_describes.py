@@ -17,7 +17,9 @@ _MAX_TASKS: Final = 1000
 
 
 class ExpectedDescribes:
-    """Scans the tasks that are due soon. One scan briefly serves all brokers and yields each request once.
+    """Scans the tasks that are due soon, and predicts their requests to each broker.
+
+    The result of a scan is kept for a short time, and is shared by all brokers.
 
     `due_within` lists the tasks that are due within `horizon_s`. A copy task asks for `copy_max_segments` segments.
     """
@@ -36,8 +38,9 @@ class ExpectedDescribes:
         self._clock = clock
         self._horizon_s = horizon_s
         self._copy_max_segments = copy_max_segments
-        self._looked_s = float("-inf")
-        self._truncated = False
+        self._looked_s = float("-inf")  # The time of the last scan.
+        self._truncated = False  # The last scan stopped at `_MAX_TASKS`.
+        # By broker address: the predicted requests that `at` has not yielded yet.
         self._by_address: dict[str, deque[LogQuery]] = {}
 
     def at(self, address: str) -> Iterator[LogQuery]:

@@ -56,6 +56,12 @@ class LeaderLogs:
         declare_starts: DeclareStarts | None = None,
         new_leaders: NewLeaders | None = None,
     ) -> None:
+        """Creates the access to the leaders' logs.
+
+        Args:
+            declare_starts: Tells the audit that retention is raising log starts.
+            new_leaders: Starts the leader epochs of many partitions together.
+        """
         self._registry = registry
         self._brokers = brokers
         self._metadata = metadata
@@ -103,14 +109,16 @@ class LeaderLogs:
         if self._new_leaders is not None and not work.announced:
             await self._new_leaders.begin_together(assignment, self._begin_ahead)
         async with work.beginning:
-            if is_first_in_epoch := not work.announced or work.copied_offset is None:
+            is_first_in_epoch = not work.announced or work.copied_offset is None
+            if is_first_in_epoch:
                 log = await self._begin(assignment, max_segments)
         copied = -1 if work.copied_offset is None else work.copied_offset
+        # The description from `_begin` starts at offset 0, so it serves only if nothing is remote.
         if log is None or copied >= 0:
             log = await self.describe(
                 assignment, segments_from_offset=copied + 1, max_segments=max_segments
             )
-        if log.highest_remote_offset < copied:
+        if log.highest_remote_offset < copied:  # The broker does not know of all copies.
             if (
                 not is_first_in_epoch
                 and await self._highest_remote_offset(assignment, log) < copied
@@ -119,8 +127,8 @@ class LeaderLogs:
                 work.forget_remote_state()
                 return await self.prepare(assignment, max_segments=max_segments)
             await self.report_highest_offset(assignment, copied)
-            # The broker accepts the offset only as far as its last stable offset, and no change of
-            # its log signals when it would accept the rest. The expiration task reports it again.
+            # The broker caps the offset at its last stable offset, so the report may have to be
+            # repeated. No change of the log would prompt that, so the expiration task is woken.
             self._activate(assignment, TaskType.EXPIRATION)
         if work.copied_offset is not None and log.highest_remote_offset > work.copied_offset:
             log = await self._catch_up(assignment, log, max_segments)
@@ -154,8 +162,10 @@ class LeaderLogs:
         highest = await self._highest_remote_offset(assignment, log)
         if work.copied_offset is None or highest <= work.copied_offset:
             return log
-        first_new_offset, work.copied_offset = work.copied_offset + 1, highest
+        first_new_offset = work.copied_offset + 1
+        work.copied_offset = highest
         if assignment.config.rewrite is not None:
+            # The rewrite task waits for a number of new segments before it checks again.
             work.new_segments += await self._count_from(assignment, first_new_offset)
         self._activate(assignment, TaskType.REWRITE)
         self._activate(assignment, TaskType.EXPIRATION)
@@ -164,16 +174,18 @@ class LeaderLogs:
         )
 
     async def _count_from(self, assignment: Assignment, offset: int) -> int:
-        """Returns the number of segments from `offset` on, between 1 and `FAN_IN` (enough for a merge).
+        """Counts the segments from `offset` on, for the rewrite task. The result is at least 1.
 
-        Returns `FAN_IN` if metadata fails.
+        Counting stops at `FAN_IN`, because that many segments are enough for a merge. If metadata
+        fails, the result is `FAN_IN` too, so that the rewrite task checks the partition.
         """
         count = 0
         listing = listed_segments(self._metadata, assignment.topic_id_partition, offset)
         try:
             async with closing(listing):
                 async for _ in listing:
-                    if (count := count + 1) == FAN_IN:
+                    count += 1
+                    if count == FAN_IN:
                         break
         except AquiferError as error:
             logger.debug("new_segments_unknown", error=error)
@@ -220,13 +232,16 @@ class LeaderLogs:
         _check_same_epoch(assignment)
         work.announced = True
         summary = await self._summaries.summary(tip)
+
         log_start = await find_log_start_offset(self._metadata, log, summary)
         recorded = await _recorded_offset(self._metadata, tip, summary)
         if recorded is not None and recorded > log_start:
+            # The recorded start belongs to a lineage that an unclean election gave up.
             await self._replace_log_start(assignment, recorded, log_start)
         raises_log_start = log_start > log.log_start_offset
         if raises_log_start:
             await self.raise_log_start(assignment, log_start)
+
         if summary is None or summary.unfinished_segments:
             await self._adopt_abandoned(assignment)
         highest = await find_highest_remote_offset(self._metadata, log, summary)
@@ -234,12 +249,14 @@ class LeaderLogs:
         if work.copied_offset is None:
             work.copied_offset = highest
         if recorded is not None:
-            work.recorded_log_start = max(work.recorded_log_start, min(recorded, log_start))
+            start_in_metadata = min(recorded, log_start)  # It may have been lowered above.
+            work.recorded_log_start = max(work.recorded_log_start, start_in_metadata)
         if is_ahead and summary is not None and not summary.segments:
             work.empty_summary = summary
-        if highest >= 0:
+
+        if highest >= 0:  # There are remote segments, which may need a rewrite.
             self._activate(assignment, TaskType.REWRITE)
-        if work.failed:
+        if work.failed:  # The copy task rolls back the abandoned copies.
             self._activate(assignment, TaskType.COPY)
         return None if raises_log_start else log
 
@@ -247,9 +264,10 @@ class LeaderLogs:
         self.activate(TaskKey(assignment.topic_id_partition, kind))
 
     async def _replace_log_start(self, assignment: Assignment, recorded: int, offset: int) -> None:
-        """Lowers the recorded log start to `offset`, because it stems from an abandoned lineage.
+        """Lowers the log start in metadata from `recorded` to `offset`.
 
-        A restored log or a rebuild would otherwise apply it.
+        `recorded` stems from a lineage that an unclean election gave up. If it stayed, a restored
+        log or a rebuild would start there.
         """
         tip = assignment.topic_id_partition
         logger.warning(
@@ -264,9 +282,10 @@ class LeaderLogs:
     async def _adopt_abandoned(self, assignment: Assignment) -> None:
         """Schedules the rollback of unfinished copies that this manager did not start.
 
-        Copies from older leader epochs are fenced. A copy from this epoch belongs to a dead or
-        misassigned manager: once it is marked for deletion, metadata rejects its commit and that
-        manager cleans up.
+        A copy from an older leader epoch is fenced, and so can never be committed. A copy from this
+        epoch belongs to a dead or misassigned manager. Rolling that copy back is safe too, because
+        metadata rejects the commit of a segment that is marked for deletion. The other manager, if
+        it is alive, then cleans up.
         """
         work = assignment.work
         async with closing(
@@ -359,8 +378,9 @@ async def find_recorded_log_start(
 ) -> int | None:
     """Returns a log's start offset after applying the recorded one, or None if none is recorded.
 
-    The recorded start applies only as far as the log shares the lineage in which it was recorded.
-    The result is never below the log's own start.
+    The recorded start may stem from a lineage that an unclean election gave up. It is therefore
+    capped at the offset where this log differs from that lineage. The result is never below the
+    log's own start.
     """
     tip = log.topic_id_partition
     offset = await _recorded_offset(metadata, tip, summary)
@@ -368,7 +388,7 @@ async def find_recorded_log_start(
         return None
     if offset <= log.log_start_offset:
         return log.log_start_offset
-    start = await metadata.recorded_log_start(tip)
+    start = await metadata.recorded_log_start(tip)  # Unlike `offset`, this includes the lineage.
     if start is None:
         return None
     return max(start.within(log.leader_epochs, log.log_end_offset), log.log_start_offset)

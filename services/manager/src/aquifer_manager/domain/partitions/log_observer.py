@@ -48,7 +48,7 @@ class LogObserver:
         # For each broker whose changes are followed, the position in them; "" is the beginning.
         self._cursors: dict[int, str] = {}
         self._outdated: set[TopicIdPartition] = set()
-        self._lagging: set[TopicIdPartition] = set()
+        self._lagging: set[TopicIdPartition] = set()  # These have rolled segments to copy.
 
     def add(self, partitions: Iterable[TopicIdPartition]) -> None:
         """Has the next round describe the logs of newly announced leaders."""
@@ -57,8 +57,8 @@ class LogObserver:
     def note_idle(self, key: TaskKey, layout: int) -> None:
         """Starts following the changes of the broker whose log an idle task waits for.
 
-        `layout` is what the task has seen. A leader's log is described again if the observer has
-        another.
+        `layout` is the layout that the task has seen. If the last description of a leader's log has
+        a different layout, the log becomes outdated.
         """
         tip = key.topic_id_partition
         if key.type is TaskType.FOLLOWER:
@@ -86,13 +86,14 @@ class LogObserver:
             AquiferError: A broker did not respond.
         """
         brokers = {broker.broker_id: broker for broker in self._registry.brokers()}
+        # Forget the brokers that have left, and the partitions that have no lag or no leader.
         self._cursors = {key: cursor for key, cursor in self._cursors.items() if key in brokers}
         self._lagging = {
             tip
             for tip in self._lagging
             if (leader := self._registry.observed_leader(tip)) and leader.work.lagging is not None
         }
-        outdated: dict[int, set[TopicIdPartition]] = defaultdict(set)
+        outdated: dict[int, set[TopicIdPartition]] = defaultdict(set)  # The key is the broker id.
         for leader in filter(None, map(self._registry.observed_leader, self._outdated)):
             outdated[leader.broker_id].add(leader.topic_id_partition)
         self._outdated = set()
@@ -114,9 +115,10 @@ class LogObserver:
     async def _follow(self, broker: Broker, outdated: set[TopicIdPartition]) -> None:
         """Applies a broker's changes, and adds the logs that must be described again to `outdated`."""
         broker_id, logs = broker.broker_id, self._brokers.logs_at(broker.address)
-        # The limit ends a round in which logs change as fast as they are listed. A broker without
-        # a cursor is not followed.
-        for _ in range(_MAX_PAGES if broker_id in self._cursors else 0):
+        if broker_id not in self._cursors:
+            return  # Nothing has asked to follow this broker yet.
+        # Without a limit, the loop would not end while logs change as fast as they are listed.
+        for _ in range(_MAX_PAGES):
             page = await logs.log_changes(self._cursors[broker_id])
             outdated.update(
                 change.topic_id_partition
@@ -165,6 +167,8 @@ class LogObserver:
         described: list[LogDescription] = []
 
         async def ask(address: str, assignments: list[Assignment]) -> None:
+            """Adds the logs that one broker leads to `described`, unless it fails or is slow."""
+            # With `catch_up`, a coordinated partition's home first gets all acknowledged records.
             queries = [
                 LogQuery(topic_id_partition=assignment.topic_id_partition, catch_up=True)
                 for assignment in assignments
@@ -189,8 +193,9 @@ class LogObserver:
     async def _observe_some(self, address: str, assignments: list[Assignment]) -> None:
         """Describes some leaders' logs at one broker, with all uncopied segments, and records them.
 
-        A long outage can leave more segments than one page holds. A log that is missing, or has
-        another leader epoch, stays outdated.
+        A long outage can leave more uncopied segments than one response holds, so a log with a full
+        page of segments is asked for again, from the end of that page. A log that is missing, or
+        has another leader epoch, stays outdated.
         """
         described: dict[TopicIdPartition, LogDescription] = {}
         queries = [

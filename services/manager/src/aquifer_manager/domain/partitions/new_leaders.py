@@ -24,7 +24,7 @@ class NewLeaders:
         self._registry = registry
         self._is_paused = is_paused
         self._waiting: dict[int, dict[TopicIdPartition, None]] = {}
-        self._busy: set[int] = set()
+        self._busy: set[int] = set()  # The ids of the brokers for which a batch is running.
 
     def add(self, broker_id: int, partitions: Iterable[TopicIdPartition]) -> None:
         """Notes the partitions that a broker has announced as their leader."""
@@ -37,11 +37,14 @@ class NewLeaders:
     async def begin_together(
         self, assignment: Assignment, begin: Callable[[Assignment], Awaitable[None]]
     ) -> None:
-        """Starts the leader epochs of a broker's next waiting partitions, by calling `begin` concurrently.
+        """Starts the leader epochs of the next batch of waiting partitions at `assignment`'s broker.
 
-        The broker is that of `assignment`. Nothing happens if a batch is running for it, or if the
-        assignment's partition is not waiting. A batch of fewer than `_MIN_TOGETHER` eligible
-        partitions is dropped, and their own tasks start their epochs.
+        It calls `begin` concurrently for each tiered partition that the broker still leads, unless
+        the partition is fenced or paused. If there are fewer than `_MIN_TOGETHER` such partitions,
+        the batch is dropped, and each partition's own tasks start its epoch.
+
+        Nothing happens if a batch is already running for the broker, or if the assignment's
+        partition is not waiting.
         """
         broker_id = assignment.broker_id
         waiting = self._waiting.get(broker_id, {})

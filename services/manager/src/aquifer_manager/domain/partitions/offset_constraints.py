@@ -55,18 +55,21 @@ class TierOffsets:
     def violations(self) -> list[str]:
         """Returns the descriptions of the constraints that do not hold."""
         has_remote_only_offsets = self.local_log_start > self.log_start
+        has_nothing_remote = self.highest_remote == -1
         rules = {
             "log_start <= local_log_start": self.log_start <= self.local_log_start,
             "local_log_start <= last_stable": self.local_log_start <= self.last_stable,
             "last_stable <= log_end": self.last_stable <= self.log_end,
-            "highest_remote < last_stable": self.highest_remote == -1
-            or self.highest_remote < self.last_stable,
-            # DeleteRecords may raise the log start above all remote data.
-            "log_start <= highest_remote": not has_remote_only_offsets
-            or self.log_start <= self.highest_remote,
-            "no gap between remote and local": not has_remote_only_offsets
-            or self.local_log_start <= self.highest_remote + 1,
+            "highest_remote < last_stable": (
+                has_nothing_remote or self.highest_remote < self.last_stable
+            ),
         }
+        # These do not always apply, since DeleteRecords may raise the log start above all remote data.
+        if has_remote_only_offsets:
+            rules["log_start <= highest_remote"] = self.log_start <= self.highest_remote
+            rules["no gap between remote and local"] = (
+                self.local_log_start <= self.highest_remote + 1
+            )
         return [rule for rule, holds in rules.items() if not holds]
 
 

@@ -25,6 +25,7 @@ class RaisedStarts:
     def __init__(self, metadata: RemoteLogMetadataManager) -> None:
         self.on_pending: Callable[[], None] = lambda: None
         self._metadata = metadata
+        # By partition: the leader epoch, and the log start to record.
         self._pending: dict[TopicIdPartition, tuple[int, int]] = {}
 
     def add(self, tip: TopicIdPartition, leader_epoch: int, offset: int) -> None:

@@ -39,7 +39,9 @@ class Registry:
         self._brokers: dict[int, Broker] = {}
         self._partitions: dict[TopicIdPartition, RegisteredPartition] = {}
         self._by_topic_id: dict[KafkaUuid, set[TopicIdPartition]] = {}
+        # The former addresses of brokers, whose connections can be closed unless they are reused.
         self._possibly_unused_addresses: set[str] = set()
+        # By topic name: the number of partitions whose leader is registered here.
         self._leader_count_by_topic: Counter[str] = Counter()
 
     def register(self, broker_id: int, incarnation: str, address: str) -> set[TopicIdPartition]:
@@ -53,7 +55,8 @@ class Registry:
         """
         known = self._brokers.get(broker_id)
         bounds.BROKER_ADDRESS.check(max(len(incarnation), len(address)))
-        bounds.MANAGED_BROKERS.check(len(self._brokers) + (known is None))
+        added_brokers = 1 if known is None else 0
+        bounds.MANAGED_BROKERS.check(len(self._brokers) + added_brokers)
         changed: set[TopicIdPartition] = set()
         if known is not None and known.incarnation != incarnation:
             changed = self._drop_roles(broker_id)
@@ -102,10 +105,11 @@ class Registry:
     def incarnation_check(self, address: str) -> Callable[[str], None]:
         """Returns a function that checks the incarnation in a response from `address`.
 
-        Call this before sending the request. Another incarnation means that the broker has
-        restarted or turned to another manager, so the retention settings here may be outdated. The
-        function then ends the broker's lease and raises `UnavailableError`. A registration that has
-        arrived since this call keeps its lease.
+        Call this before sending the request. If the response has another incarnation than the one
+        registered now, the broker has restarted or turned to another manager. The retention
+        settings that it announced may then be outdated, so the function ends the broker's lease and
+        raises `UnavailableError`. If the broker has registered again since this call, the function
+        still raises, but the new registration keeps its lease.
         """
         at_address = [broker for broker in self._brokers.values() if broker.address == address]
 
@@ -321,9 +325,13 @@ class Registry:
     def _set_leader(self, partition: RegisteredPartition, broker_id: int | None) -> None:
         """Sets or clears a partition's leader, and updates its topic's count of partitions with a leader."""
         topic = partition.topic_id_partition.topic
-        leader_count = self._leader_count_by_topic[topic] - (partition.leader_broker_id is not None)
+        leader_count = self._leader_count_by_topic[topic]
+        if partition.leader_broker_id is not None:
+            leader_count -= 1
+        if broker_id is not None:
+            leader_count += 1
         partition.leader_broker_id = broker_id
-        if leader_count := leader_count + (broker_id is not None):
+        if leader_count:
             self._leader_count_by_topic[topic] = leader_count
         else:
             self._leader_count_by_topic.pop(topic, None)
@@ -347,10 +355,10 @@ class Registry:
         if partition.leader_broker_id is None and not partition.followers:
             del self._partitions[tip]
             self.version += 1
-            self._forget_topic(tip)
+            self._remove_from_topic(tip)
         return was_leader or was_follower
 
-    def _forget_topic(self, tip: TopicIdPartition) -> None:
+    def _remove_from_topic(self, tip: TopicIdPartition) -> None:
         others = self._by_topic_id[tip.topic_id]
         others.discard(tip)
         if not others:

@@ -56,7 +56,8 @@ async def segment_pages(
         last_start = page[-1].start_offset
         # Several segments may begin at one offset, so the next listing starts at the same offset
         # and skips the segments there that were already yielded.
-        yielded_ids = yielded_ids if last_start == start_offset else set()
+        if last_start != start_offset:
+            yielded_ids = set()
         yielded_ids |= {
             segment.segment_id.id for segment in page if segment.start_offset == last_start
         }

@@ -160,11 +160,14 @@ class PartitionWork:
             self.lagging = (oldest, now_ms)
 
     def local_only_bytes(self, log: LogDescription) -> int:
-        """Returns the bytes of the log that are neither remote nor being copied, without overestimating.
+        """Returns the bytes of the log that are neither remote nor being copied.
 
-        The broker's own count can be too high: metadata knows of a finished copy before the broker
-        does, and a broker that has just started knows of none. Finished copies that the broker
-        knows of are removed from `begun` here.
+        Size retention adds them to the remote bytes, so too high a result would delete too much.
+        The broker's own count can be too high, because metadata knows of a finished copy before the
+        broker does, and a broker that has just started knows of none. The copies that the broker
+        does not know of are therefore subtracted.
+
+        As a side effect, the finished copies that the broker knows of are removed from `begun`.
         """
         known_to_broker = log.highest_remote_offset
         for segment_id, segment in list(self.begun.items()):
@@ -173,6 +176,7 @@ class PartitionWork:
         unknown_to_broker = [
             copy for copy in self.begun.values() if copy.end_offset > known_to_broker
         ]
+        # This is true if this manager's copies begin where the broker's knowledge ends.
         own_copies_adjoin = any(
             copy.start_offset <= known_to_broker + 1 for copy in unknown_to_broker
         )

@@ -23,6 +23,7 @@ class SummaryLookup:
         """`summaries` is None if the metadata plugin has none."""
         self._metadata = metadata
         self._summaries = summaries
+        # One batcher is for announcements of leader epochs, and the other is for summaries.
         self._leaders: RequestBatcher[tuple[TopicIdPartition, int], None] = RequestBatcher(
             self._announce, most_together=_PER_CALL, is_of_one=_is_of_one
         )

@@ -77,8 +77,9 @@ def copy_lag(
 ) -> CopyLag:
     """Computes a log's copy lag from its rolled segments, oldest first, even while copies fail.
 
-    `lagging` is the base offset of the oldest uncopied segment, and the time at which it was first
-    seen waiting. It is needed because producers' timestamps may be missing or in the future.
+    The lag's age counts from the newest record of the oldest uncopied segment, or from when that
+    segment was first seen waiting, whichever is earlier. `lagging` has the segment's base offset
+    and the latter time. It is needed because producers' timestamps may be missing or in the future.
     """
     waiting = [segment for segment in segments if segment.end_offset > highest_remote_offset]
     if not waiting:
@@ -87,8 +88,10 @@ def copy_lag(
     times_ms = [now_ms]
     if oldest.max_timestamp_ms >= 0:
         times_ms.append(oldest.max_timestamp_ms)
-    if lagging is not None and lagging[0] == oldest.base_offset:
-        times_ms.append(lagging[1])
+    if lagging is not None:
+        lagging_base_offset, first_seen_ms = lagging
+        if lagging_base_offset == oldest.base_offset:
+            times_ms.append(first_seen_ms)
     return CopyLag(
         segments=len(waiting),
         size_bytes=sum(segment.size_bytes for segment in waiting),

@@ -37,7 +37,10 @@ class FollowerTask:
         self._indexes = indexes
 
     async def run(self, key: TaskKey) -> TaskOutcome:
-        """Updates one follower.
+        """Tells one follower the highest remote offset and the log start that metadata has.
+
+        It also passes both to the local remote index. If the follower knows them already, the task
+        may go idle.
 
         Raises:
             NotLeaderError: the broker's epoch is not the announced one; it will be announced again.
@@ -66,6 +69,7 @@ class FollowerTask:
                 assignment.leader_epoch,
                 log_start_offset=start if raises_start else None,
                 highest_remote_offset=highest if highest >= 0 else None,
+                # The offsets were computed for this lineage, and are ignored if it has changed.
                 latest_epoch=log.leader_epochs[-1].epoch if log.leader_epochs else None,
             )
             return TaskOutcome()
@@ -75,23 +79,27 @@ class FollowerTask:
 async def _idle(
     broker: BrokerLogs, assignment: Assignment, log: LogDescription, highest_remote_offset: int
 ) -> Idle | None:
-    """Returns the conditions under which a follower's task may rest, or None if it must keep running.
+    """Returns the conditions under which a follower's task may be idle, or None if it may not.
 
-    It must keep running while the follower has records that wait for a copy. Another manager may
-    make that copy, so nothing here would wake the task. A topic with `config.rewrite` is diskless,
-    and any of its records waits; in other topics only rolled segments do. A log's `layout` changes
-    with its segments and its role.
+    The task must keep running while the follower has records that wait for a copy. Another manager
+    may make that copy, and nothing here would then wake the task. In a diskless topic, every record
+    that is not remote waits for a copy. In other topics, only rolled segments do.
+
+    An idle task is woken when the log's `layout` changes, that is, its segments or its role.
     """
+    is_diskless = assignment.config.rewrite is not None
     first_local_only = max(highest_remote_offset + 1, log.log_start_offset)
     if first_local_only >= log.log_end_offset:
-        # A diskless follower's first record starts a wait, and need not change the layout.
-        is_diskless = assignment.config.rewrite is not None
+        # Everything is remote. A diskless follower's next record will wait for a copy but may not
+        # change the layout, so any growth of the log must wake the task too.
         return Idle(
             layout=log.layout, max_local_only_bytes=log.local_only_bytes if is_diskless else None
         )
-    if assignment.config.rewrite is not None:
+    if is_diskless:
         return None
-    if log.local_segments > 1 and not assignment.config.remote_log_copy_disable:
+    has_rolled_segments = log.local_segments > 1
+    if has_rolled_segments and not assignment.config.remote_log_copy_disable:
+        # Ask whether one of the rolled segments is not remote yet.
         query = LogQuery(
             topic_id_partition=log.topic_id_partition,
             segments_from_offset=first_local_only,

@@ -93,7 +93,7 @@ class IndexedPartition:
                 index = self._index
                 return await _in_thread(lambda: work(index))
             except asyncio.CancelledError as cancelled:
-                # `_in_thread` attaches a failure of the work as the cancellation's cause.
+                # A cause means that `work` has also failed, so the index must be opened again.
                 if cancelled.__cause__ is not None:
                     self._index, self.reached = None, None
                 raise

@@ -36,9 +36,8 @@ async def changed_generations(
         batch = partitions[start : start + MAX_SUMMARIES]
         known_versions = [(partition.topic_id_partition, partition.version) for partition in batch]
         # A summary is None if the partition still has the version that was sent.
-        for partition, summary in zip(
-            batch, await metadata.partition_summaries(known_versions), strict=True
-        ):
+        summaries = await metadata.partition_summaries(known_versions)
+        for partition, summary in zip(batch, summaries, strict=True):
             if summary is not None and _is_deleted(partition, summary):
                 partition.is_deleted = True
                 continue
@@ -54,14 +53,15 @@ async def changed_generations(
 def _is_deleted(partition: IndexedPartition, summary: PartitionSummary) -> bool:
     """Returns whether a partition once had segments, and metadata has no trace of any.
 
-    Retention alone leaves a trace, the highest offsets. Metadata resets the version of a partition
-    that it has forgotten to 0, so an index that was once up to date also counts as proof of earlier
-    segments.
+    A partition that retention has emptied does not count, because it keeps its highest offsets.
     """
+    # Metadata reports version 0 for a partition that it has forgotten. An index that was once up to
+    # date (`reached`) then shows that there were segments.
+    had_segments = summary.version > 0 or partition.reached is not None
     has_trace = (
         summary.segments or summary.highest_offsets or summary.earliest_log_offset is not None
     )
-    return (summary.version > 0 or partition.reached is not None) and not has_trace
+    return had_segments and not has_trace
 
 
 async def cut_replaced(metadata: RemoteLogMetadataManager, partition: IndexedPartition) -> None:

@@ -66,6 +66,7 @@ class DeletionFailures:
         self._storage = storage
         self._topic = topic
         self._clock = clock
+        # Both have the segment id as their key. In `_unpublished`, None stands for a tombstone.
         self._failed: dict[str, FailedDeletion] = {}
         self._unpublished: dict[str, FailedDeletion | None] = {}
 
@@ -89,8 +90,9 @@ class DeletionFailures:
         key = str(segment.segment_id.id)
         known = self._failed.pop(key, None)
         is_started = segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
-        # Replaced segments get no such tombstone. Compacting the failure topic replaces segments
-        # too, so their tombstones would keep feeding that topic.
+        # A segment that a rewrite has replaced is an exception, and gets a tombstone only after a
+        # known failure. Otherwise each compaction of the failure topic would write new tombstones
+        # to that topic, without end.
         if known is not None or (is_started and segment.broker_id != REPLACED_BROKER_ID):
             self._unpublished[key] = None
 

@@ -69,7 +69,7 @@ class ExpirationRun:
                     await self._attempt([candidate], self._delete_alone(candidate))
             return
         if is_replaced(group[0].metadata):
-            # Another segment has their records, so their order does not matter.
+            # A rewrite has put their records in another segment, so they can go in any order.
             are_erased = await gather_all(map(self._erase, group))
         else:
             # The oldest goes first, so that an interruption leaves no gap in the store.

@@ -125,6 +125,7 @@ class ExpirationTask:
         log = await self._logs.prepare(assignment)
         await self._logs.record_log_start(assignment, log.log_start_offset)
         if assignment.config.expiration_paused:
+            # Nothing is deleted. The task goes idle, unless a copy is still unresolved.
             return TaskOutcome(
                 idle=None if assignment.work.in_progress else Idle(layout=log.layout)
             )
@@ -144,6 +145,7 @@ class ExpirationTask:
         """
         await self._raise_log_start(assignment, log, plan)
         log_start_offset = max(log.log_start_offset, plan.new_log_start_offset or 0)
+        # A replaced segment is refused, with an error, if its replacement is missing from the store.
         deletable, refusals = await self._successors.deletable(plan.candidates, log_start_offset)
         # Recent failures go last, so that they cannot starve other deletions.
         ordered = sorted(
@@ -178,17 +180,18 @@ class ExpirationTask:
         is in progress.
         """
         work, policy = assignment.work, self._policy(assignment, log)
+        # The last empty plan is cleared, and is set again below if the plan is still empty.
         idle_plan, work.idle_plan = work.idle_plan, None
         tip = assignment.topic_id_partition
-        # The empty summary from the start of the leader epoch serves once, unless the broker has
-        # learned of a remote segment since.
+        # A summary has the partition's totals from metadata. If one without segments was read at
+        # the start of the leader epoch, it is reused once, unless a segment has been copied since.
         cached_summary, work.empty_summary = work.empty_summary, None
         if cached_summary is not None and log.highest_remote_offset >= 0:
             cached_summary = None
         summary = (
             None if policy.in_progress else cached_summary or await self._summaries.summary(tip)
         )
-        if summary is None:
+        if summary is None:  # A copy is in progress, or the metadata plugin has no summaries.
             return await self._plan(assignment, log, policy)
         if idle_plan and is_still_empty(
             idle_plan, log, policy, summary, expiry_time_ms(self._clock)

@@ -24,7 +24,9 @@ def idle_plan_of(
     if (
         plan.candidates
         or plan.new_log_start_offset is not None
+        # An unfinished copy can become abandoned with time alone.
         or summary.unfinished_segments
+        # A segment beyond the log's end may start to count as the log grows.
         or summary.highest_end_offset >= log.log_end_offset
     ):
         return None
@@ -62,7 +64,11 @@ def is_still_empty(
 
 
 def idle_of(idle_plan: IdlePlan | None, log: LogDescription) -> Idle | None:
-    """The conditions under which expiration need not run; None if it must run at every interval."""
+    """Returns the conditions under which expiration need not run, or None if it must keep running.
+
+    The task stays idle until the log's layout changes, the local bytes exceed what the size limit
+    leaves for them, or the oldest segment expires.
+    """
     if idle_plan is None:
         return None
     is_limited = idle_plan.retention_bytes >= 0 and idle_plan.remote_bytes > 0

@@ -43,11 +43,11 @@ _SegmentState = RemoteLogSegmentState
 
 
 class PartitionDeletionTask:
-    """Deletes a marked partition: records STARTED, deletes every segment and then whatever else the
-    store has of it, records FINISHED. Retried forever.
+    """Deletes a partition that is marked for deletion, and is retried until it succeeds.
 
-    A copy older than `copy_abandoned_after_ms` writes no more objects. The task is queued again
-    after `segments_per_run`.
+    It records STARTED in metadata, deletes every segment, deletes the partition's other objects,
+    and records FINISHED. An unfinished copy is assumed to write no more objects once it is older
+    than `copy_abandoned_after_ms`. One run deletes at most `segments_per_run` segments.
     """
 
     def __init__(
@@ -66,6 +66,7 @@ class PartitionDeletionTask:
         self._telemetry = telemetry
         self._copy_abandoned_after_ms = copy_abandoned_after_ms
         self._segments_per_run = segments_per_run
+        # These limit the concurrent deletions in the store, and the single updates in metadata.
         self._deletions = asyncio.Semaphore(_SEGMENTS_AT_ONCE)
         self._writes = asyncio.Semaphore(_WRITES_AT_ONCE)
 
@@ -84,14 +85,15 @@ class PartitionDeletionTask:
             if not await self._start(tip):
                 self._telemetry.end_series(tip.topic)
                 return TaskOutcome(finished=True)
-            segments, complete = await self._list(tip)
-            actions, pending_copies = await self._delete_all(segments, complete=complete)
+            segments, are_the_last = await self._list(tip)
+            actions, pending_copies = await self._delete_all(segments, complete=are_the_last)
             if pending_copies:
                 logger.info(
                     "partition_deletion_waits_for_copies", topic=tip.topic, copies=pending_copies
                 )
-            if pending_copies or not complete:
-                return TaskOutcome(actions=actions, more_work=bool(actions) and not complete)
+            if pending_copies or not are_the_last:
+                # The next run follows at once only if this one has made progress.
+                return TaskOutcome(actions=actions, more_work=bool(actions) and not are_the_last)
             await self._deletion.delete_remains(tip)
             await self._record(tip, _State.DELETE_PARTITION_FINISHED)
         self._telemetry.end_series(tip.topic)
@@ -135,6 +137,7 @@ class PartitionDeletionTask:
                     if self._deletion.last_failure_ms(segment):
                         failed.append(segment)
                     elif segment.state is _SegmentState.DELETE_SEGMENT_STARTED:
+                        # One more than the limit is kept, to show that the list is incomplete.
                         if len(started) <= limit:
                             started.append(segment)
                     elif len(segments) == limit:
@@ -152,16 +155,19 @@ class PartitionDeletionTask:
     ) -> tuple[tuple[TaskAction, ...], int]:
         """Marks the segments, erases their objects, and finishes their deletion in metadata.
 
-        Marking and finishing each take one call for all, or else one for each segment. The first
-        failure is raised, unless some segments are gone and the list was not `complete`.
+        Marking and finishing are each tried in one call for all segments. If metadata declines that
+        call, the step is done for each segment separately.
+
+        `complete` says that these are the partition's last segments. The first failure is raised,
+        unless the run has deleted some segments and more are waiting.
 
         Returns:
             An action for each deleted segment, and the number of segments that stay because an
                 upload may still write to them.
         """
         failures: list[AquiferError] = []
-        erased: list[RemoteLogSegmentMetadata] = []
-        gone: list[RemoteLogSegmentMetadata] = []
+        erased: list[RemoteLogSegmentMetadata] = []  # Their objects are deleted for good.
+        gone: list[RemoteLogSegmentMetadata] = []  # Their deletion is finished in metadata.
 
         async def attempt(
             step: Callable[[RemoteLogSegmentMetadata], Awaitable[None]],
@@ -174,9 +180,10 @@ class PartitionDeletionTask:
                 log_failed_deletion(segment, _REASON, error)
 
         async def erase(segment: RemoteLogSegmentMetadata) -> None:
+            """Marks the segment if the call for all segments has not, and deletes its objects."""
             async with self._deletions:
                 if not are_marked and not await self._mark(segment):
-                    gone.append(segment)
+                    gone.append(segment)  # Another manager has finished its deletion.
                     return
                 await self._deletion.delete_objects(segment)
                 if not await self._may_be_written(segment):
@@ -218,9 +225,10 @@ class PartitionDeletionTask:
     async def _may_be_written(self, segment: RemoteLogSegmentMetadata) -> bool:
         """Returns whether an upload may still write objects of a segment that is marked for deletion.
 
-        The manager that runs the copy deletes the objects and finishes the deletion as soon as it
-        learns that it cannot commit. That manager may have died, so this task deletes them as well,
-        repeatedly, until the copy is older than `copy_abandoned_after_ms`.
+        That is possible if the copy has never finished, and began less than
+        `copy_abandoned_after_ms` ago. The manager that runs the copy normally cleans up as soon as
+        its commit is rejected, but it may have died. This task therefore keeps the segment in
+        metadata, and deletes its objects again in each run, until that time has passed.
         """
         if segment.state is _SegmentState.COPY_SEGMENT_FINISHED:
             return False

@@ -84,6 +84,8 @@ class SegmentDeletion:
         except RemoteResourceNotFoundError:
             return  # an unknown segment is no proof that the upload was not committed
         except InvalidStateTransitionError as error:
+            # Metadata refuses the mark if the segment is committed, or is already deleted. Only in
+            # the latter case may the objects be deleted.
             may_be_committed = (
                 error.metadata.get("from") != RemoteLogSegmentState.DELETE_SEGMENT_FINISHED.name
             )
@@ -126,8 +128,8 @@ class SegmentDeletion:
         """Deletes a partition's objects that metadata does not list.
 
         By default, this erases whatever the store still has of a partition whose topic is deleted
-        for good. With `superseded`, it erases a live partition's data that has no manifest and
-        whose offsets are in other segments.
+        for good. With `superseded`, the partition is still in use. Only the data of segments that
+        lack a manifest is then erased, and only if other segments have their offsets.
         """
         if self._require_store:
             await self._require_store()

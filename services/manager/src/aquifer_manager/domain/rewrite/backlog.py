@@ -92,7 +92,8 @@ def plan_rewrites(
     """
     stretches = find_stretches(listed, log)
     kept_start = log.log_start_offset if kept_start_offset is None else kept_start_offset
-    # What an earlier rewrite has dropped from the first stretch cannot be kept.
+    # An earlier rewrite may have dropped the first stretch's records below `deleted_below`. They are
+    # gone, so the kept start cannot be lower than that.
     kept_start = max([kept_start, *(first.rewrite.deleted_below for first in stretches[:1])])
     backlog = Backlog(
         log=log,
@@ -105,6 +106,7 @@ def plan_rewrites(
         for segment in listed
         if segment.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED
     ]
+    # These are the outputs of earlier rewrites that were never committed.
     backlog.abandoned = [
         segment
         for segment in unfinished
@@ -116,6 +118,8 @@ def plan_rewrites(
     if limits.config.compact:
         _plan_compaction(backlog, now_ms)
     if backlog.compaction:
+        # Unfinished segments in the compacted range must leave the store first. Their values would
+        # otherwise outlast the tombstones that the compaction removes.
         backlog.undeleted = [
             segment for segment in unfinished if segment.start_offset < backlog.compaction[-1].stop
         ]
@@ -125,9 +129,13 @@ def plan_rewrites(
 def _plan_merges(backlog: Backlog) -> None:
     """Adds the merges that are due to the backlog, and notes which stretches wait for more.
 
-    A *run* is a sequence of adjacent small stretches that fit in one segment, with no level above
-    that of the first. A run is merged once it has `FAN_IN` stretches of that level. A run that does
-    not reach the last stretch cannot grow, so it is merged if it has `_MIN_LAST_MERGE` stretches.
+    From each position, it forms a *run*: the adjacent small stretches that fit in one segment, and
+    whose levels are not above the level of the first. There are three cases:
+
+    * The run has `FAN_IN` stretches of the first one's level. It is merged up to the last of them.
+    * The run ends before the partition's last stretch, so new copies can never join it. It is
+      merged if it has at least `_MIN_LAST_MERGE` stretches.
+    * Otherwise nothing is merged from this position.
     """
     stretches, limits, position = backlog.stretches, backlog.limits, 0
     while position < len(stretches):
@@ -173,8 +181,9 @@ def _is_small(stretch: Stretch, limits: Limits, max_merges: int) -> bool:
 def _plan_trim(backlog: Backlog, now_ms: int) -> None:
     """Plans to rewrite the first stretch without its deleted records, if that is due.
 
-    Only the output of an earlier rewrite is trimmed. Its deleted records would have left the store
-    had their segments not been merged.
+    Only the output of an earlier rewrite is trimmed. Without the merge, expiration would have
+    removed the small segments that held the deleted records, so a trim makes up for that. A segment
+    is trimmed at most once per `trim_interval_ms`.
     """
     if not backlog.stretches:
         return
@@ -194,7 +203,8 @@ def _plan_trim(backlog: Backlog, now_ms: int) -> None:
             backlog.merges.insert(0, [first])
     elif first_stored_offset < backlog.log.log_start_offset:
         # The trash still keeps the deleted records. Nothing announces the end of its grace period,
-        # which an operator can bring forward, so this sets a future time for the next check.
+        # which an operator can bring forward. This call only schedules another check, because
+        # `is_due` records a future time in `backlog.due_ms`.
         backlog.is_due(now_ms + max(interval_ms, 1), now_ms)
 
 
@@ -206,14 +216,18 @@ def trim_interval_ms(limits: Limits) -> int:
 def _plan_compaction(backlog: Backlog, now_ms: int) -> None:
     """Sets `backlog.compaction` if a pass is due by the rules of Kafka's LogCleanerManager.
 
-    A pass covers the clean stretches, and the dirty ones up to the first that is too young or of
-    another lineage. It is due if a delete horizon or the maximum compaction lag is reached, if
-    enough of the bytes are dirty, or if the last pass stopped inside a stretch.
+    A pass covers the clean stretches and the dirty ones after them. It ends before the first stretch
+    that is younger than the minimum compaction lag, or of another lineage.
+
+    The pass is due if a tombstone's delete horizon or the maximum compaction lag is reached, if
+    enough of the bytes are dirty, or if the last pass stopped inside a stretch. Each call of
+    `backlog.is_due` also schedules a check for a time that has not come yet.
     """
     config = backlog.limits.config
     clean = list(
         takewhile(lambda stretch: stretch.is_in_lineage and not stretch.is_dirty, backlog.stretches)
     )
+    # The remaining stretches wait for compaction, which a single new copy may make due.
     backlog.waiting, backlog.copies_wanted = backlog.stretches[len(clean) :], 1
     dirty = []
     for stretch in backlog.waiting:

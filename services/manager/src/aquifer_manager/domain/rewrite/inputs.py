@@ -63,6 +63,8 @@ class Inputs:
         Each batch comes once, in offset order, and its CRC is verified.
         """
         for offsets, segment in (part for stretch in stretches for part in stretch.pieces()):
+            # The whole segment is read in blocks, and only the batches in `offsets` are kept. A
+            # block may end inside a batch, whose start is carried over in `partial_batch`.
             partial_batch, size_bytes = b"", segment.segment_size_bytes
             for position in range(0, size_bytes, _READ_BYTES):
                 end = min(position + _READ_BYTES, size_bytes)
@@ -78,6 +80,8 @@ class Inputs:
                     batches, partial_batch = _split(data, wanted_offsets)
                 else:
                     batches, partial_batch = await asyncio.to_thread(_split, data, wanted_offsets)
+                # Overlapping segments hold the same batches, so a piece must begin and end between
+                # two batches.
                 crosses_piece_bounds = batches and (
                     batches[0].base_offset < offsets.start or batches[-1].next_offset > offsets.stop
                 )
@@ -115,8 +119,9 @@ class Inputs:
     async def erased_after(self, stretches: Sequence[Stretch]) -> int:
         """Returns the highest `SegmentRewrite.erased_after` of the stretches' segments, or 0.
 
-        That is the partition's generation before the last compaction that removed a tombstone or
-        marker from a segment. Only the manifests record it, so they are read from the store.
+        When a compaction removes a tombstone or a marker from a segment, it sets that field to the
+        generation that the partition had before. Only the segments' manifests have the field, so
+        they are read from the store.
         """
         compacted = [
             segment for stretch in stretches for segment in stretch.segments if segment.is_compacted

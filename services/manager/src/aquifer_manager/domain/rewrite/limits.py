@@ -27,11 +27,12 @@ _MIN_GRACE_MS: Final = 10_000
 class Limits:
     """The limits of a rewritten segment.
 
-    It expires by its newest record, so its size and span bound how long older records overstay.
+    A segment expires by its newest record. The limits on its size and time span therefore bound how
+    long its older records stay beyond their retention.
 
     Attributes:
-        merge_span_ms, compaction_span_ms: The longest time between the timestamps by which its
-            first and last input would have expired.
+        merge_span_ms, compaction_span_ms: The most by which the expiry times of the inputs may
+            differ, in a merge and in a compaction.
         compaction_lag_ms: A record is compacted at this age, whatever the dirty ratio.
         grace_ms: How long replaced segments stay in the store.
     """
@@ -52,8 +53,9 @@ class Limits:
         """
         span_ms = min(_DAY_MS, _share(retention.retention_ms))
         lag_ms = min(config.max_compaction_lag_ms, _MAX_COMPACTION_LAG_MS)
-        # A merged segment cannot be compacted until its newest record has the minimum lag, and by
-        # then its oldest record must not have passed the maximum lag.
+        # A merged segment cannot be compacted until its newest record has the minimum lag. By then
+        # its oldest record must not have passed the maximum lag. A merge may therefore span only
+        # half of the time between the two lags.
         compaction_slack_ms = (
             (lag_ms - config.min_compaction_lag_ms) // 2 if config.compact else LONG_MAX
         )

@@ -68,6 +68,7 @@ class RewriteRun:
         self._limits = backlog.limits
         self._tip = backlog.log.topic_id_partition
         self._kept_start = backlog.kept_start_offset
+        # This is the partition's highest generation before the run.
         self._generation = max(
             (segment.generation for stretch in backlog.stretches for segment in stretch.segments),
             default=0,
@@ -81,6 +82,8 @@ class RewriteRun:
         with self._span("merge segments", group), self._parts.scratch() as file:
             aborted = [entry for stretch in group for entry in await self._inputs.aborted(stretch)]
             output = await self._write(group, aborted, file, None)
+            # The output keeps only the last input's producer snapshot. The merge is refused if an
+            # earlier snapshot is the only record that a transaction has aborted.
             if len(group) > 1 and await self._may_have_open_transactions(output):
                 open_at_ends = [await self._inputs.open_at_end(stretch) for stretch in group]
                 _check_outcomes(group, aborted, open_at_ends)
@@ -113,12 +116,13 @@ class RewriteRun:
         """Whether a transaction may be open at the end of any input of `output`.
 
         The answer is False only if no transaction is open at the end of the first input, and no
-        batch can have opened one later. Batches below the kept start were not read, so they may
-        have.
+        later batch is transactional. The batches below the kept start were not read. If the kept
+        start lies beyond the first input, one of those batches may have opened a transaction.
         """
         first = output.inputs[0]
         if output.has_transactions or self._kept_start > first.stop:
             return True
+        # An empty `OpenAtEnd` means that nothing is open. A missing snapshot (None) proves nothing.
         return await self._inputs.open_at_end(first) != OpenAtEnd()
 
     async def _index(
@@ -144,6 +148,7 @@ class RewriteRun:
                 "tiered, unless records are missing after it",
                 reason=ErrorReason.OFFSET_CONSTRAINT,
             )
+        # As in Kafka, compaction keeps the last batch of each producer that the log remembers.
         snapshot = await self._inputs.at_end(stretches[-1], IndexType.PRODUCER_SNAPSHOT)
         producers = (
             ProducerState.from_snapshot(decided_end, snapshot).summaries() if snapshot else ()
@@ -162,7 +167,8 @@ class RewriteRun:
                 for producer in producers
             },
             now_ms=now_ms,
-            # A new delete horizon is a timestamp, so it counts from the later of two differing clocks.
+            # `now_ms` is the cautious time for expiry, and may be behind this manager's clock. The
+            # difference is added, so that a new delete horizon is not set too early.
             delete_retention_ms=self._limits.config.delete_retention_ms
             + max(0, clock.now_ms() - now_ms),
         )
@@ -182,21 +188,22 @@ class RewriteRun:
         return batch_filter
 
     async def _note_last_records(
-        self, clean: Sequence[Stretch], end_offset: int, batches: BatchFilter
+        self, clean: Sequence[Stretch], end_offset: int, batch_filter: BatchFilter
     ) -> None:
-        """Shows the filter `batches` the last committed records, if it has not seen any yet.
+        """Makes sure that the filter knows the log's last committed record.
 
-        The filter keeps the log's last committed record even if it is an expired tombstone. The
-        clean stretches are read newest first, below `end_offset`, until one has committed records.
+        The filter keeps that record even if it is an expired tombstone. If the dirty records had no
+        committed one, the clean stretches below `end_offset` are read, newest first, until one of
+        them has committed records.
         """
 
         def note(some_batches: Sequence[RecordBatch]) -> None:
             for batch in some_batches:
                 if batch.base_offset < end_offset:
-                    batches.note_records(batch)
+                    batch_filter.note_records(batch)
 
         for stretch in reversed(clean):
-            if batches.last_batch_offset >= 0:
+            if batch_filter.last_batch_offset >= 0:  # It has seen a committed record.
                 return
             async with closing(self._inputs.batches([stretch], self._kept_start)) as stream:
                 async for some_batches in stream:
@@ -206,26 +213,29 @@ class RewriteRun:
         self,
         group: Sequence[Stretch],
         transactions: Sequence[Transactions],
-        batches: BatchFilter,
+        batch_filter: BatchFilter,
     ) -> None:
-        """Compacts adjacent stretches with the filter `batches` into one segment that replaces them.
+        """Compacts adjacent stretches into one segment that replaces them.
 
         A single stretch is left in place if neither its batches nor its rewrite history would
         change.
         """
-        # The filter serves the whole pass, but these two results must describe only this group.
-        batches.next_horizon_ms, batches.has_erased = LONG_MAX, False
+        # The filter notes the earliest delete horizon that it keeps, and whether it has removed a
+        # tombstone or marker. It serves the whole pass, so both are reset for this group.
+        batch_filter.next_horizon_ms, batch_filter.has_erased = LONG_MAX, False
         with self._parts.scratch() as file:
             aborted = [entry for of_stretch in transactions for entry in of_stretch.aborted]
-            output = await self._write(group, aborted, file, batches.filter)
+            output = await self._write(group, aborted, file, batch_filter.filter)
             rewrite = replace(
                 group[0].rewrite,
                 merges=max(stretch.rewrite.merges for stretch in group),
-                compacted_below=min(batches.end_offset, group[-1].stop),
-                next_horizon_ms=_NO_DELETE_HORIZON
-                if batches.next_horizon_ms == LONG_MAX
-                else batches.next_horizon_ms,
-                erased_after=self._generation if batches.has_erased else 0,
+                compacted_below=min(batch_filter.end_offset, group[-1].stop),
+                next_horizon_ms=(
+                    _NO_DELETE_HORIZON
+                    if batch_filter.next_horizon_ms == LONG_MAX
+                    else batch_filter.next_horizon_ms
+                ),
+                erased_after=self._generation if batch_filter.has_erased else 0,
             )
             if output.is_changed or len(group) > 1 or rewrite != group[0].rewrite:
                 await self._replace(output, rewrite, ActionKind.COMPACTED)
@@ -266,6 +276,8 @@ class RewriteRun:
             raise NotLeaderError(
                 f"the leader of {self._tip} is no longer registered with this manager"
             )
+        # `erased_after` records the last compaction that removed a tombstone or marker. If this
+        # rewrite has removed none, the output inherits the value from its inputs.
         erased_after = rewrite.erased_after or await self._inputs.erased_after(group)
         rewrite = replace(rewrite, deleted_below=self._kept_start, erased_after=erased_after)
         replacement = Replacement(
@@ -306,9 +318,10 @@ def _aborted_later(open_at_end: OpenAtEnd | None) -> Sequence[AbortedTransaction
 def _decided_until(stretches: Sequence[Stretch], transactions: Sequence[Transactions]) -> int:
     """Returns the offset below which the outcome of every transaction is known.
 
-    An outcome is unknown if the transaction's marker lies beyond the stretches or in a gap between
-    them, and no producer snapshot records the outcome. If a stretch before such a place has no
-    snapshot, all of that stretch counts as undecided.
+    A transaction's marker is out of reach if it lies after the last stretch, or in a gap between two
+    stretches. The producer snapshot of the stretch before that point may still record the outcome.
+    The result is the first offset of any transaction for which it does not. If that stretch has no
+    snapshot, the whole stretch counts as undecided.
     """
     bounds = [stretches[-1].stop]
     for stretch, following, of_stretch in zip(
@@ -333,8 +346,8 @@ def _check_outcomes(
     """Raises `PreconditionError` if merging the group would forget that a transaction aborted.
 
     A merge keeps the entries of the transaction indexes (`aborted`), but only the last stretch's
-    producer snapshot. So no abort may be known from an earlier snapshot alone. `open_at_ends` has
-    what each stretch's snapshot says.
+    producer snapshot. Every abort that an earlier snapshot records must therefore also be in an
+    index or in the last snapshot. `open_at_ends` has the open transactions of each snapshot.
     """
     kept_aborts = [*aborted, *_aborted_later(open_at_ends[-1])]
     kept_ids = {(abort.producer_id, abort.first_offset) for abort in kept_aborts}

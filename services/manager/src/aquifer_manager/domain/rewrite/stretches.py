@@ -39,7 +39,8 @@ class Stretch:
         """The rewrite history of the whole stretch.
 
         A segment that was never rewritten gets an empty history. A stretch of several segments
-        counts as neither compacted nor free of deleted records.
+        keeps only their highest merge count and oldest timestamp. It thus counts as uncompacted,
+        and as still holding its deleted records.
         """
         histories = [
             segment.rewrite or SegmentRewrite(oldest_timestamp_ms=segment.age_mark_ms)
@@ -65,6 +66,7 @@ class Stretch:
         pieces: list[tuple[range, RemoteLogSegmentMetadata]] = []
         for segment in sorted(self.segments, key=lambda segment: -segment.generation):
             whole = range(segment.start_offset, segment.end_offset + 1)
+            # The segment supplies the offsets that no segment before it in this order has taken.
             pieces += [(rest, segment) for rest in without([whole], [taken for taken, _ in pieces])]
         return sorted(pieces, key=lambda piece: piece[0].start)
 
@@ -82,6 +84,7 @@ def find_stretches(
         if segment.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
             continue
         is_deleted = segment.end_offset < log.log_start_offset
+        # A segment below the log start has no records that could conflict with the leader's log.
         is_in_lineage = (
             is_deleted or last_offset_in(segment, log.leader_epochs) == segment.end_offset
         )

@@ -59,8 +59,9 @@ class Successors:
     ) -> tuple[list[RetentionCandidate], list[AquiferError]]:
         """Returns which of one partition's candidates may be deleted, and an error for each other one.
 
-        A replaced segment is kept if it is intact and has offsets, at or above the log start, that
-        no successor in the store has.
+        A replaced segment must be kept if it is the only copy of some records. That is so if its
+        successors in the store lack some of its offsets at or above the log start, and the segment
+        itself is still intact in the store.
 
         Raises:
             AquiferError: Metadata or the store did not respond.
@@ -98,6 +99,7 @@ class Successors:
             async for segment in listing:
                 if segment.start_offset >= stop:
                     break
+                # A finished segment is a successor if it overlaps one of the replaced ranges.
                 if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED and any(
                     segment.start_offset < offsets.stop and offsets.start <= segment.end_offset
                     for offsets in replaced_ranges

@@ -108,6 +108,7 @@ class RewriteTask:
             listed = [segment async for segment in listing]
         now_ms = expiry_time_ms(self._parts.clock)
         kept_start = log_start = log.log_start_offset
+        # The trash matters only if a segment has deleted records, which are below the log start.
         if self._find_kept_start and listed and listed[0].start_offset < log_start:
             kept_start = await self._find_kept_start(tip, log_start)
         backlog = await asyncio.to_thread(
@@ -126,7 +127,8 @@ class RewriteTask:
     def _may_be_due(self, assignment: Assignment) -> bool:
         """Whether a rewrite may be due, judged from memory without listing the segments.
 
-        That needs a topic with rewrites, a remote segment, and the end of any `RewriteWait`.
+        The topic must have rewrites, and the partition a remote segment. If the last check found
+        nothing due, one of the conditions in its `RewriteWait` must also be met.
         """
         work = assignment.work
         if (
@@ -141,15 +143,17 @@ class RewriteTask:
             or wait.config != assignment.config
             or work.new_segments >= wait.new_segments
             or now_ms >= wait.until_ms
+            # Records have been deleted since the last check, and a trim is allowed again.
             or (work.recorded_log_start > wait.log_start_offset and now_ms >= wait.trim_ms)
         )
 
     async def _run(self, assignment: Assignment) -> TaskOutcome:
         """Rolls back abandoned outputs, and runs the due rewrites unless an obstacle blocks them.
 
-        If nothing is due, this records when to check again. It does so only if the leader has
-        released every copied offset, because segments above the released offset are not in the
-        backlog yet.
+        If nothing is due, it records in a `RewriteWait` when to check again. Without one, the next
+        run checks again. There is no wait while the leader has not released every copied offset,
+        because the backlog omits the segments above the released offset. There is none either while
+        the deletion of superseded data must be repeated.
         """
         work, now_ms = assignment.work, expiry_time_ms(self._parts.clock)
         new_segments, copied_offset = work.new_segments, work.copied_offset or 0
@@ -177,11 +181,11 @@ class RewriteTask:
         return TaskOutcome()
 
     async def _delete_superseded(self, backlog: Backlog) -> bool:
-        """Deletes the segment data that a crash or a lost region has left without a manifest.
+        """Deletes leftover segment data early, if the topic has a deadline for erasing values.
 
-        That data may hold erased values, and storage's own sweep takes up to two days. Only a topic
-        that asks for erasure sooner than the default needs this. Returns False if the deletion must
-        be tried again.
+        A crash or a lost region can leave segment data without a manifest. That data may hold values
+        that compaction has erased elsewhere, and storage's own sweep takes up to two days to delete
+        it. Returns False if the deletion must be tried again.
         """
         tip = backlog.log.topic_id_partition
         return (

@@ -58,7 +58,8 @@ class TaskEntry:
     def state(self, now_s: float) -> TaskState:
         """Returns a snapshot for reports, where -1 means "not scheduled" or "never succeeded"."""
         scheduled = self.ticket >= 0 or self.idle is not None
-        # 0 would mean "due", but an idle task's `due_s` may be only an estimate of the next sweep.
+        # An idle task never reports 0, which would mean "due now". Its `due_s` may be only an
+        # estimate of the next sweep, and may have passed.
         soonest_ms = 1 if self.idle else 0
         succeeded_s = self.last_success_s
         return TaskState(
