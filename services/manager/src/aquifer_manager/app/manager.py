@@ -305,7 +305,7 @@ class Manager:
         """
         metadata_channel, storage_channel = channels
         manifests = await self._start_manifest_writer(stack, channels)
-        # `wal` deletes the WAL files of leader-based topics, and `epochs` those of coordinated ones.
+        # `wal` deletes the files of leader-based topics, and `epochs` those of coordinated topics.
         wal = WalFileManager(
             GrpcWalCatalog(metadata_channel),
             store_of=partial(GrpcWalStore, storage_channel),

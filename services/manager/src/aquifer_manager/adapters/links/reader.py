@@ -87,7 +87,7 @@ class SourceReader:
         configs: LinkedConfigs,
         fetched: Fetched | None = None,
     ) -> None:
-        """`fetched` has batches that were fetched in advance. Only the first `read` may use them."""
+        """`fetched` has batches that were fetched in advance. Only the first `read` uses them."""
         self._fetched = fetched
         self._context = context
         self._source = source

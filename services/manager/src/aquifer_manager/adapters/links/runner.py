@@ -174,7 +174,7 @@ class LinkRunner:
             self._loop.wake()
 
     async def _sync(self) -> None:
-        """Sends the pending report to the metadata service, and applies the state that it returns."""
+        """Sends the pending report to the metadata service, and applies the returned state."""
         context = self._context
         state = await context.service.sync_link(
             run=context.run, report=self._report, version=self._version

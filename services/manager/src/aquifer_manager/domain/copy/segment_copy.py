@@ -334,7 +334,7 @@ class SegmentCopy:
         """Cancels the rollback of a copy that seemed abandoned, but that its manager has finished.
 
         The partition has one more remote segment than `work` knows of. The highest remote offset
-        and the last results of retention and rewrites are cleared, so that they are looked up again.
+        and the last results of retention and rewrites are cleared, to be looked up again.
         """
         logger.info(
             "copy_was_finished", **segment_log_fields(segment), end_offset=segment.end_offset

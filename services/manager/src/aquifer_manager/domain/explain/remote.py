@@ -165,9 +165,9 @@ def _due(evidence: Evidence, segment: RemoteLogSegmentMetadata, why: str) -> Exp
 def _kept(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
     """Explains why retention does not delete a finished segment.
 
-    The first cause that applies is given: an earlier copy is in progress, the segment is outside the
-    leader's lineage, the topic has no retention limit, an older segment must be deleted first, or
-    the segment has not reached a limit.
+    The first cause that applies is given: an earlier copy is in progress, the segment is outside
+    the leader's lineage, the topic has no retention limit, an older segment must be deleted first,
+    or the segment has not reached a limit.
     """
     log, retention = evidence.log, evidence.retention
     copy_start_offset = None if isinstance(evidence.listing, Unknown) else evidence.listing.copying

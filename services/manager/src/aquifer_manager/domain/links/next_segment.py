@@ -120,7 +120,7 @@ class NextSegment:
                 is_compacted |= batch.record_count <= batch.last_offset_delta
                 self._append(batch)
         except CorruptRecordError as error:
-            # An old message format looks corrupt. Its magic byte shows it, and gets a clearer error.
+            # An old message format also looks corrupt. The magic byte tells the two cases apart.
             magic = data[position + _MAGIC_POSITION :][:1]
             if magic not in (b"\0", b"\1"):
                 raise

@@ -37,7 +37,7 @@ class NewLeaders:
     async def begin_together(
         self, assignment: Assignment, begin: Callable[[Assignment], Awaitable[None]]
     ) -> None:
-        """Starts the leader epochs of the next batch of waiting partitions at `assignment`'s broker.
+        """Starts the leader epochs of a batch of waiting partitions at `assignment`'s broker.
 
         It calls `begin` concurrently for each tiered partition that the broker still leads, unless
         the partition is fenced or paused. If there are fewer than `_MIN_TOGETHER` such partitions,

@@ -64,7 +64,8 @@ class TierOffsets:
                 has_nothing_remote or self.highest_remote < self.last_stable
             ),
         }
-        # These do not always apply, since DeleteRecords may raise the log start above all remote data.
+        # These two rules are conditional, because DeleteRecords may raise the log start above all
+        # remote data.
         if has_remote_only_offsets:
             rules["log_start <= highest_remote"] = self.log_start <= self.highest_remote
             rules["no gap between remote and local"] = (

@@ -145,7 +145,7 @@ class ExpirationTask:
         """
         await self._raise_log_start(assignment, log, plan)
         log_start_offset = max(log.log_start_offset, plan.new_log_start_offset or 0)
-        # A replaced segment is refused, with an error, if its replacement is missing from the store.
+        # A replaced segment is refused, with an error, if the store lacks its replacement.
         deletable, refusals = await self._successors.deletable(plan.candidates, log_start_offset)
         # Recent failures go last, so that they cannot starve other deletions.
         ordered = sorted(

@@ -92,8 +92,8 @@ def plan_rewrites(
     """
     stretches = find_stretches(listed, log)
     kept_start = log.log_start_offset if kept_start_offset is None else kept_start_offset
-    # An earlier rewrite may have dropped the first stretch's records below `deleted_below`. They are
-    # gone, so the kept start cannot be lower than that.
+    # An earlier rewrite may have dropped the first stretch's records below `deleted_below`. They
+    # are gone, so the kept start cannot be lower than that.
     kept_start = max([kept_start, *(first.rewrite.deleted_below for first in stretches[:1])])
     backlog = Backlog(
         log=log,
@@ -216,8 +216,8 @@ def trim_interval_ms(limits: Limits) -> int:
 def _plan_compaction(backlog: Backlog, now_ms: int) -> None:
     """Sets `backlog.compaction` if a pass is due by the rules of Kafka's LogCleanerManager.
 
-    A pass covers the clean stretches and the dirty ones after them. It ends before the first stretch
-    that is younger than the minimum compaction lag, or of another lineage.
+    A pass covers the clean stretches and the dirty ones after them. It ends before the first
+    stretch that is younger than the minimum compaction lag, or of another lineage.
 
     The pass is due if a tombstone's delete horizon or the maximum compaction lag is reached, if
     enough of the bytes are dirty, or if the last pass stopped inside a stretch. Each call of

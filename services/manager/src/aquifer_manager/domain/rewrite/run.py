@@ -318,7 +318,7 @@ def _aborted_later(open_at_end: OpenAtEnd | None) -> Sequence[AbortedTransaction
 def _decided_until(stretches: Sequence[Stretch], transactions: Sequence[Transactions]) -> int:
     """Returns the offset below which the outcome of every transaction is known.
 
-    A transaction's marker is out of reach if it lies after the last stretch, or in a gap between two
+    A transaction's marker is out of reach if it lies after the last stretch, or in a gap between
     stretches. The producer snapshot of the stretch before that point may still record the outcome.
     The result is the first offset of any transaction for which it does not. If that stretch has no
     snapshot, the whole stretch counts as undecided.

@@ -183,9 +183,9 @@ class RewriteTask:
     async def _delete_superseded(self, backlog: Backlog) -> bool:
         """Deletes leftover segment data early, if the topic has a deadline for erasing values.
 
-        A crash or a lost region can leave segment data without a manifest. That data may hold values
-        that compaction has erased elsewhere, and storage's own sweep takes up to two days to delete
-        it. Returns False if the deletion must be tried again.
+        A crash or a lost region can leave segment data without a manifest. That data may hold
+        values that compaction has erased elsewhere, and storage's own sweep takes up to two days to
+        delete it. Returns False if the deletion must be tried again.
         """
         tip = backlog.log.topic_id_partition
         return (
