@@ -64,7 +64,9 @@ class Deletions[N: Hashable]:
         self._failed.clear()
 
     async def run(self, names: Sequence[N], delete: Delete[N]) -> None:
-        """Makes one pass, which deletes the objects in `names` and forgets the failures of all others.
+        """Makes one pass, which deletes the objects in `names`.
+
+        Earlier failures of objects that are not in `names` are forgotten.
 
         Objects that have not failed before go first, in concurrent requests. Earlier failures are
         then retried, until a whole batch of them fails again. A bucket that locks every object
@@ -99,6 +101,7 @@ class Deletions[N: Hashable]:
                 "wal_deletion_failed", kind=self._kind, objects=len(new_causes), error=new_causes[0]
             )
         for name in batch:
+            # An object that fails again moves to the end, so the next pass retries others first.
             earlier_failure = self._failed.pop(name, None)
             if name in causes:
                 first_pass = earlier_failure.first_pass if earlier_failure else self._passes

@@ -77,13 +77,15 @@ class _Listing:
     oldest_other_ms: int = 0
 
     def shorten(self) -> None:
-        """Cuts `files` down to three quarters of `_MAX_KNOWN_FILES`, and only counts the rest.
+        """Cuts `files` down to three quarters of `_MAX_KNOWN_FILES`.
 
-        Files of free epochs are kept in preference to those in use, and older ones to newer ones.
+        The files that can be deleted soonest stay: first those of free epochs, then those of the
+        oldest epochs. The dropped files are added to the totals of the `other` files.
         """
         is_free = cache(self.use.is_free)
         ranked = sorted(self.files, key=lambda file_id: (not is_free(file_id.epoch), file_id.epoch))
-        others = list(map(self.files.pop, ranked[_MAX_KNOWN_FILES * 3 // 4 :]))
+        files_to_keep = _MAX_KNOWN_FILES * 3 // 4
+        others = [self.files.pop(file_id) for file_id in ranked[files_to_keep:]]
         self.other_files += len(others)
         self.other_bytes += sum(other.size_bytes for other in others)
         self.oldest_other_ms = _oldest_ms(others, self.oldest_other_ms) or 0
@@ -114,8 +116,10 @@ class EpochCollector:
         self._clock = clock
         self._scan_interval_s = scan_interval_s
         self._listing: _Listing | None = None
+        # The earliest creation time, number and total size of the listed WAL files that remain.
         self._oldest_ms: int | None = None
-        self.files = self.size_bytes = self.deleted_files = 0
+        self.files = self.size_bytes = 0
+        self.deleted_files = 0  # since this process started
         self.deletions: Deletions[WalFileId] = Deletions("WAL files of coordinated topics")
         self.mirror_deletions: Deletions[MirrorObject] = Deletions("journal's mirror objects")
 
@@ -126,7 +130,8 @@ class EpochCollector:
 
     async def collect(self) -> None:
         """Lists the store if that is due, and deletes what is listed and no longer needed."""
-        if (use := await self._read_use()) is None:
+        use = await self._read_use()
+        if use is None:
             return
         store = self._files_of(wal_namespace(use.cluster_id))
         mirror = self._mirror_of(use.cluster_id)
@@ -135,11 +140,13 @@ class EpochCollector:
             listing = self._listing = await self._list(use, store, mirror)
             self._count(listing)
             # A listing can take minutes, in which the database may have been replaced.
-            if (use := await self._read_use()) is None or use.cluster_id != listing.use.cluster_id:
+            use = await self._read_use()
+            if use is None or use.cluster_id != listing.use.cluster_id:
                 return
         try:
             await self._delete_free(use, listing, store, mirror)
         finally:
+            # Deleted files leave the listing, while `self.files` still has the earlier count.
             has_deleted_files = self.files != len(listing.files) + listing.other_files
             if has_deleted_files:
                 self._count(listing)
@@ -147,7 +154,7 @@ class EpochCollector:
     async def _delete_free(
         self, use: EpochUse, listing: _Listing, store: ListedFiles, mirror: ListedMirror
     ) -> None:
-        """Deletes the listed mirror objects of free epochs, and then the listed WAL files of those."""
+        """Deletes the listed mirror objects and WAL files that belong to free epochs."""
         is_free = cache(use.is_free)
         # The mirror goes first, so that after an interrupted pass a rebuild finds no journal entries
         # whose files are gone. A mirror object that cannot be deleted is harmless, like one that
@@ -189,11 +196,16 @@ class EpochCollector:
         return listing
 
     async def _make_room(self, listing: _Listing, store: ListedFiles, mirror: ListedMirror) -> None:
-        """Shrinks a full listing: deletes its free files, and then only counts any that are too many."""
+        """Shrinks a listing that has more than `_MAX_KNOWN_FILES` files.
+
+        First the files of free epochs are deleted, unless the database has been replaced by
+        another cluster's. If too many files remain, `shorten` drops some from the listing.
+        """
         use = await self._read_use()
         if use is not None and use.cluster_id == listing.use.cluster_id:
             is_free = cache(use.is_free)
             if any(is_free(file_id.epoch) for file_id in listing.files):
+                # Mirror objects must be deleted before their WAL files, so list them first.
                 listing.objects = set(await mirror.objects())
                 await self._delete_free(use, listing, store, mirror)
         listing.shorten()

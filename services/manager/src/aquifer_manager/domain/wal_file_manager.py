@@ -64,13 +64,19 @@ class WalFileManager:
         brokers: Callable[[], Sequence[Broker]],
         reports: Callable[[str, Sequence[TopicIdPartition]], AsyncGenerator[wal.WalReport]],
     ) -> None:
-        """`store_of` takes a cluster id; `reports` takes a broker's address."""
+        """Stores the sources of files, brokers and reports.
+
+        Args:
+            store_of: Returns the stored files of the cluster with the given id.
+            brokers: Returns the brokers that are registered with this manager.
+            reports: Asks the broker at the given address for its reports on the given partitions.
+        """
         self._catalog = catalog
         self._store_of = store_of
         self._brokers = brokers
         self._reports = reports
         self._applied_hashes: dict[TopicIdPartition, int] = {}
-        """The hash of the files in each pinning partition's last applied report."""
+        """Partition -> hash of the files in its last applied report, to detect a repeated one."""
         self.summary: wal.WalSummary | None = None
         self.deletions: Deletions[wal.WalFileId] = Deletions("WAL files of leader-based topics")
         self.deleted_files = 0
@@ -106,7 +112,11 @@ class WalFileManager:
         return unreadable
 
     async def sweep(self) -> None:
-        """Asks the leaders of partitions that pin files for reports, then deletes the released files."""
+        """Releases the pins that leaders do not need, and deletes the files that have no pins.
+
+        Each leader is asked for reports on its partitions that pin files. Nothing is done while
+        deletion is suspended, because the database is outdated or being recovered.
+        """
         self.summary = summary = await self._catalog.summary()
         if not summary.files:
             self.deletions.forget()  # another manager has deleted them
@@ -114,6 +124,7 @@ class WalFileManager:
             return
         pin_counts_by_leader: defaultdict[int, dict[TopicIdPartition, int]] = defaultdict(dict)
         for pins in await self._catalog.pins():
+            # Pins with another reason, such as a grace period, do not wait for a leader's report.
             if pins.reason is wal.PinReason.NOT_RELEASED:
                 pin_counts_by_leader[pins.leader][pins.topic_id_partition] = pins.files
         # Forgets the reports of partitions that are not asked in this sweep.
@@ -141,12 +152,12 @@ class WalFileManager:
                 reports = self._reports(broker.address, partitions[start : start + _BATCH_SIZE])
                 async with aclosing(reports):
                     async for report in reports:
-                        tip, digest = report.topic_id_partition, hash(report.files)
-                        if self._applied_hashes.get(tip) != digest or pinned[tip] != len(
-                            report.files
-                        ):
-                            await self._catalog.apply(report)
-                            self._applied_hashes[tip] = digest
+                        tip, files_hash = report.topic_id_partition, hash(report.files)
+                        is_repeated = self._applied_hashes.get(tip) == files_hash
+                        if is_repeated and pinned[tip] == len(report.files):
+                            continue
+                        await self._catalog.apply(report)
+                        self._applied_hashes[tip] = files_hash
         except AquiferError as error:
             logger.warning("wal_reports_failed", broker_id=broker.broker_id, error=error.message)
 

@@ -23,6 +23,7 @@ class AuditReportServicer(AuditReportServiceServicer):
     async def GetAuditReport(
         self, request: pb.GetAuditReportRequest, context: object
     ) -> pb.GetAuditReportResponse:
+        """Returns the audit's findings. Gaps are listed only if the request names a topic."""
         report = await self._audits.report(request.topic)
         return pb.GetAuditReportResponse(
             findings=map(finding_to_pb, report.findings[:_MAX_FINDINGS]),

@@ -31,8 +31,9 @@ _SHARE_FOR_RETRIES: Final = 0.8
 class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     """Serves `aquifer.manager.v1`.
 
-    `default_timeout_s` applies to callers without a deadline. A broker can register only if it
-    agrees on `uses_metadata_topic`.
+    `incarnation` identifies this run of the manager. `default_timeout_s` applies to callers without
+    a deadline. `uses_metadata_topic` says that segment metadata is in a Kafka topic, and not in
+    PostgreSQL. A broker can register only if it makes the same choice.
     """
 
     def __init__(
@@ -228,13 +229,12 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         )
 
     async def Explain(self, request: pb.ExplainRequest, context: Context) -> pb.ExplainResponse:
-        explanations = await self._manager.explain(
-            messages.tip_of(request),
-            offset=request.offset if request.HasField("offset") else None,
-            segment_id=convert.uuid_from_pb(request.segment_id, "segment_id")
-            if request.HasField("segment_id")
-            else None,
-        )
+        tip = messages.tip_of(request)
+        offset = request.offset if request.HasField("offset") else None
+        segment_id = None
+        if request.HasField("segment_id"):
+            segment_id = convert.uuid_from_pb(request.segment_id, "segment_id")
+        explanations = await self._manager.explain(tip, offset=offset, segment_id=segment_id)
         return pb.ExplainResponse(
             explanations=[explanation_to_pb(explanation) for explanation in explanations]
         )

@@ -23,8 +23,9 @@ class EmbeddedGuard:
     async def __call__[T](self, run: Callable[[], Awaitable[T]], *, is_change: bool) -> T:
         """Returns the result of `run`, unless the database has lost commits before or during it.
 
-        After a change, this waits until the detector's position includes that change. The witness
-        then remembers the position.
+        Before `run`, `admit` checks that the database has the position that the witness remembers.
+        After a read, `cover_read` checks the database again. After a change, `cover_change` waits
+        for a new position that includes the change. The witness then remembers the newest position.
 
         Raises:
             RemoteStorageUnavailableError: The database lacks commits (DATABASE_OUTDATED).
@@ -39,7 +40,10 @@ class EmbeddedGuard:
             if not isinstance(error, UnavailableError):
                 await detector.cover_read()
             raise
-        await (detector.cover_change(moment_before) if is_change else detector.cover_read())
+        if is_change:
+            await detector.cover_change(moment_before)
+        else:
+            await detector.cover_read()
         if witness and detector.position is not None:
             await witness.observe(str(detector.position))
         return result

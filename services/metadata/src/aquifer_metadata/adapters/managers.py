@@ -58,7 +58,9 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
         self._open = False
 
     async def configure(self, configs: Mapping[str, str]) -> None:
-        """Connects, then migrates or checks the schema.
+        """Migrates the schema if `auto.migrate` is set, connects, and starts the rollback checks.
+
+        The base class is initialized here, because it needs the open database.
 
         Raises:
             InvalidConfigurationError: a property is unknown, missing or invalid, or the plugin is
@@ -90,6 +92,7 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
             guarded = database.guarded_by(EmbeddedGuard(detector, PLUGIN_WITNESS.get()))
             super().__init__(guarded, signal, clock=SystemClock(), trace_id=current_trace_id)
             self._ownership = SqlSegmentOwnership(database)
+            # Everything has opened, so it stays open until `close`.
             self._stack = stack.pop_all()
         self._open = True
 
@@ -146,7 +149,7 @@ def _options(configs: Mapping[str, str]) -> tuple[DatabaseOptions, bool]:
             "dsn", "dsn is missing; set it to postgresql://user:password@host:port/database"
         )
     numbers: dict[str, Any] = {
-        field: properties.positive(key, 0)
+        field: properties.positive(key, default=0)  # The key is set, so the default is not used.
         for key, field in _FIELDS_BY_NUMERIC_PROPERTY.items()
         if key in configs
     }

@@ -38,7 +38,7 @@ class PausedTasks:
     """
 
     def __init__(self, metadata: TaskPauses | None, *, clock: Clock, fresh_for_s: float) -> None:
-        """No run begins on cached pauses that are older than `fresh_for_s`."""
+        """The cache is reloaded before a task runs if it is at least `fresh_for_s` old."""
         self._metadata = metadata
         self._clock = clock
         self._fresh_for_s = fresh_for_s
@@ -48,6 +48,7 @@ class PausedTasks:
         self._on_resumed: Callable[[Collection[PauseTarget]], None] = lambda _: None
         # Without the lock, a listing that began before a change would undo that change in the cache.
         self._lock = asyncio.Lock()
+        # Lets concurrent callers share one listing. Its requests and results carry no data.
         self._refreshes: RequestBatcher[None, None] = RequestBatcher(
             self._refresh, most_together=_MAX_CALLERS
         )
@@ -91,7 +92,8 @@ class PausedTasks:
     ) -> bool:
         """Pauses this manager's tasks at once, and then those of all managers.
 
-        Returns whether the pause is durable. Idempotent.
+        Returns whether the pause is durable. Idempotent: a target that is already paused keeps its
+        existing pause, with that pause's author and time.
 
         Raises:
             InvalidRequestError: `check_new_pauses` or metadata refused the request.
@@ -114,14 +116,14 @@ class PausedTasks:
                 await self._metadata.pause_tasks(targets, paused_by=paused_by, reason=reason)
                 self._durable = new_pauses | self._durable
         except InvalidRequestError:
-            self._release(added_targets)  # a refused pause must not apply locally either
+            self._forget_local(added_targets)  # a refused pause must not apply locally either
             raise
         except RETRIABLE as error:
             raise _not_stored("paused at this manager only", error) from error
-        self._release(targets)  # the durable pauses take the place of the local ones
+        self._forget_local(targets)  # the durable pauses take the place of the local ones
         _log("tasks_paused", targets, paused_by=paused_by, reason=reason)
-        # A target that was already paused keeps its author and time, which this loads. If that
-        # fails, the periodic refresh loads them.
+        # Another manager may have paused a target earlier, so load the stored authors and times.
+        # If this refresh fails, the periodic refresh loads them.
         with suppress(AquiferError):
             await self.refresh()
         return True
@@ -139,7 +141,7 @@ class PausedTasks:
                     self._durable = _without(self._durable, targets)
             except RETRIABLE as error:
                 raise _not_stored("still paused", error) from error
-        self._release(targets)
+        self._forget_local(targets)
         _log("tasks_resumed", targets)
         self._on_resumed(targets)
         return self._metadata is not None
@@ -169,7 +171,7 @@ class PausedTasks:
             _log("tasks_resumed", ended)
             self._on_resumed(ended)
 
-    def _release(self, targets: Collection[PauseTarget]) -> None:
+    def _forget_local(self, targets: Collection[PauseTarget]) -> None:
         """Forgets the local pauses of these targets."""
         self._local = _without(self._local, targets)
 

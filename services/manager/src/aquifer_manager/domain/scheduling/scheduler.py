@@ -54,9 +54,10 @@ class Scheduler:
 
         Args:
             stop_grace_s: runs still in progress this long after the exit began are cancelled.
-            lent: for each task type, returns how many slots stalled runs have lent out. The lane
-                may start that many more runs.
-            on_asked: called with each partition whose tasks are set, triggered or requested.
+            lent: task type -> a function that returns how many slots to add to the lane's limit.
+                A stalled upload lends its slot to another run in this way.
+            on_asked: called with a partition whenever `set_tasks`, `due_now`, `activate` or
+                `run_now` is called for its tasks.
             gate: blocks copying, rewriting and expiration of paused partitions.
         """
         self.gives_way: Callable[[TopicIdPartition], bool] = lambda _: False
@@ -77,6 +78,7 @@ class Scheduler:
             for kind, runner in runners.items()
         }
         self._runs: list[asyncio.Task[None]] = []
+        # Wall-clock time minus monotonic time. `sweep` detects a clock jump by a change in it.
         self._clock_offset_ms = self._wall_offset_ms()
 
     async def __aenter__(self) -> Self:
@@ -204,10 +206,10 @@ class Scheduler:
         return expiry_time_ms(self._clock) - round(self._clock.monotonic_s() * 1000)
 
     async def _run(self, runner: TaskRunner, key: TaskKey) -> TaskOutcome:
-        """Runs a task, and then activates the partition's other tasks if its segments may have changed.
+        """Runs a task. If the run may have changed remote segments, activates the other tasks.
 
-        A run may have changed the remote segments if it failed or reported an action, unless it is
-        a follower task.
+        Such a change can give work to the partition's idle tasks. A run that reported an action or
+        failed may have made a change. A follower task never changes remote segments.
         """
         may_have_changed = True
         try:

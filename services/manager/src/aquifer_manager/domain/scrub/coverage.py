@@ -38,10 +38,11 @@ class Coverage:
                 self._uncovered[epoch] = _without(self._uncovered[epoch], covered)
 
     def left(self, log: LogDescription | None, log_start_offset: int) -> list[_Range]:
-        """Returns the ranges from the log start on that neither another segment nor `log` covers.
+        """Returns this segment's offset ranges that neither another segment nor `log` covers.
 
-        `log` is the leader's local log, if known. Its records count only above the broker's highest
-        remote offset, because the broker may delete the others at any time.
+        Offsets below `log_start_offset` are ignored. `log` is the leader's local log, if known. It
+        covers only offsets above the broker's highest remote offset, because the broker may delete
+        the local records up to that offset at any time.
         """
         local = {} if log is None else _local_ranges(log)
         uncovered: list[_Range] = []
@@ -76,7 +77,11 @@ class Coverages:
         return self._of[segment_id]
 
     def note(self, other: RemoteLogSegmentMetadata) -> None:
-        """Counts another stored segment towards the coverage of the tracked segments that it overlaps."""
+        """Counts the offsets of `other` as covered in each tracked segment that `other` overlaps.
+
+        Call it in ascending order of start offset. A tracked segment that ends before `other`
+        starts can then overlap no later segment either, and is dropped from `_reached`.
+        """
         self.any_noted = True
         while self._not_reached and self._not_reached[0].segment.start_offset <= other.end_offset:
             self._reached.append(self._not_reached.popleft())
@@ -90,12 +95,16 @@ class Coverages:
 
 
 def _local_ranges(log: LogDescription) -> dict[int, tuple[int, int]]:
-    """Returns, for each leader epoch, the offsets that the local log holds and keeps until they are copied."""
+    """Returns leader epoch -> the range of that epoch's local offsets that are not copied yet.
+
+    The broker does not delete these records before they are copied.
+    """
+    # Each epoch ends where the next one starts, and the last epoch ends at the log's end.
     starts = [entry.start_offset for entry in log.leader_epochs] + [log.log_end_offset]
-    kept_from = max(log.local_log_start_offset, log.highest_remote_offset + 1)
+    first_uncopied = max(log.local_log_start_offset, log.highest_remote_offset + 1)
     return {
-        entry.epoch: (max(entry.start_offset, kept_from), end - 1)
-        for entry, end in zip(log.leader_epochs, starts[1:], strict=True)
+        entry.epoch: (max(entry.start_offset, first_uncopied), next_start - 1)
+        for entry, next_start in zip(log.leader_epochs, starts[1:], strict=True)
     }
 
 
@@ -107,6 +116,7 @@ def _without(ranges: list[tuple[int, int]], removed: tuple[int, int]) -> list[tu
     remaining = []
     for start, end in ranges:
         if start <= end:
-            parts = (start, min(end, first - 1)), (max(start, last + 1), end)
-            remaining += [(low, high) for low, high in parts if low <= high]
+            part_before = (start, min(end, first - 1))
+            part_after = (max(start, last + 1), end)
+            remaining += [(low, high) for low, high in (part_before, part_after) if low <= high]
     return remaining

@@ -59,9 +59,14 @@ class _MetadataListing:
         self._ids_at_start_offset: set[KafkaUuid] = set()
 
     async def has(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """Whether a segment is listed. Call in ascending order of start offset."""
+        """Advances the listing to the segment's start offset, and returns whether it is listed.
+
+        Call in ascending order of start offset. The listing cannot go back, so the result is False
+        for a segment that starts below an earlier one.
+        """
         start_offset = segment.start_offset
         if start_offset > self._start_offset:
+            # Skip the listed segments that start earlier, and collect those that start here.
             self._start_offset, self._ids_at_start_offset = start_offset, set()
             while await self._has_more() and self._ahead[0].start_offset <= start_offset:
                 listed = self._ahead.popleft()

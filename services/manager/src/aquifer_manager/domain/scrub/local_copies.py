@@ -10,25 +10,29 @@ from aquifer_manager.domain.rewrite.successors import offsets_of
 
 
 def local_copies(log: LogDescription, segment: RemoteLogSegmentMetadata) -> list[RolledSegment]:
-    """Returns the stable local segments that share offsets with a remote segment, in the same leader epochs.
+    """Returns the leader's local segments that hold some of a remote segment's records.
 
-    A compacted segment has no local copies, because local segments still have the values that compaction has erased.
+    A local segment qualifies if it ends below the last stable offset, shares offsets with the
+    remote segment, and has those offsets in the same leader epochs.
+
+    A compacted segment has no local copies, because local segments still have the values that
+    compaction has erased.
     """
     wanted = offsets_of(segment, log.log_start_offset)
     if segment.is_compacted:
         return []
-    return [
-        local
-        for local in log.segments
-        if (
-            shared_offsets := range(
-                max(local.base_offset, wanted.start), min(local.end_offset + 1, wanted.stop)
-            )
+    copies: list[RolledSegment] = []
+    for local in log.segments:
+        shared_offsets = range(
+            max(local.base_offset, wanted.start), min(local.end_offset + 1, wanted.stop)
         )
-        and local.end_offset < log.last_stable_offset
-        and _epochs_within(shared_offsets, log.lineage())
-        == _epochs_within(shared_offsets, segment.segment_leader_epochs)
-    ]
+        if not shared_offsets or local.end_offset >= log.last_stable_offset:
+            continue
+        local_epochs = _epochs_within(shared_offsets, log.lineage())
+        remote_epochs = _epochs_within(shared_offsets, segment.segment_leader_epochs)
+        if local_epochs == remote_epochs:
+            copies.append(local)
+    return copies
 
 
 def replaces(
@@ -40,18 +44,23 @@ def replaces(
     leader has lost or compacted some records. Sizes are not compared if the local segments start
     later than the remote one.
     """
-    held = [range(copy.base_offset, copy.end_offset + 1) for copy in copies]
-    if not copies or without([offsets_of(segment, log_start_offset)], held):
+    if not copies:
+        return False
+    local_offsets = [range(copy.base_offset, copy.end_offset + 1) for copy in copies]
+    missing_offsets = without([offsets_of(segment, log_start_offset)], local_offsets)
+    if missing_offsets:
         return False
     starts_later = copies[0].base_offset > segment.start_offset
     return starts_later or sum(copy.size_bytes for copy in copies) >= segment.segment_size_bytes
 
 
 def _epochs_within(offsets: range, epochs: Mapping[int, int]) -> dict[int, int]:
-    """Returns the leader epochs within `offsets`, keyed by the offset at which each begins there.
+    """Returns the leader epochs within `offsets`, as first offset in the range -> epoch.
 
-    `epochs` maps each leader epoch to its start offset.
+    `epochs` maps each leader epoch to its start offset. For example, epochs {1: 0, 2: 5, 3: 15}
+    within `range(10, 20)` give {10: 2, 15: 3}.
     """
+    # All epochs that start before the range get the same key, so only the latest of them stays.
     return {
         max(start, offsets.start): epoch
         for epoch, start in sorted(epochs.items())

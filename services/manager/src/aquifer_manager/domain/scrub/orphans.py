@@ -86,7 +86,9 @@ async def classify_extra(
     *,
     any_listed: bool,
 ) -> ExtraReason | None:
-    """Returns why a stored segment is extra, or None if metadata has it in any state but deleted.
+    """Returns why a stored segment is extra, which also tells whether it may be removed.
+
+    Returns None if the segment is not extra: metadata has it, and its deletion has not finished.
 
     Args:
         segment: the metadata in its manifest.
@@ -106,7 +108,9 @@ async def classify_extra(
         return ExtraReason.PARTITION_DELETED
     if not any_listed and not knowledge.known:
         return ExtraReason.PARTITION_UNKNOWN
-    log_start = max(knowledge.earliest_offset or 0, 0 if log is None else log.log_start_offset)
+    # Metadata never had the segment, so it may be removed only if its records exist elsewhere.
+    leader_log_start = 0 if log is None else log.log_start_offset
+    log_start = max(knowledge.earliest_offset or 0, leader_log_start)
     uncovered_ranges = coverage.left(log, log_start)
     if uncovered_ranges:
         return ExtraReason.MAY_BE_THE_ONLY_COPY

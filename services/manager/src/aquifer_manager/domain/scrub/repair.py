@@ -104,8 +104,9 @@ class ScrubRepair:
     async def advise(self, finding: TaskAction, coverage: Coverage) -> TaskAction:
         """Returns a missing segment's finding with its remedy, or with the reason why it has none.
 
-        `coverage` tells which of the segment's offsets intact segments have. The finding of a
-        corrupt segment is returned unchanged.
+        The remedy is REMOVE if intact segments have all its offsets, which `coverage` tells. It is
+        COPY_AGAIN if the sources have all its records, or if the leader's active segment has some
+        and must be rolled first. The finding of a corrupt segment is returned unchanged.
         """
         if finding.action is not ActionKind.MISSING:
             return finding
@@ -139,10 +140,10 @@ class ScrubRepair:
         return replace(finding, healed=True)
 
     async def heal_missing(self, finding: TaskAction) -> TaskAction:
-        """Takes a missing segment out of metadata, and returns its finding with the outcome.
+        """Deletes a missing segment from metadata, and returns its finding with the outcome.
 
-        If the remedy is COPY_AGAIN, the segment's records are first copied under new ids, and
-        nothing is taken out unless all of them could be.
+        If the remedy is COPY_AGAIN, the segment's records are first copied to new segments. The
+        missing segment is then deleted only if all its records were copied.
 
         Raises:
             AquiferError: a step failed; a copy that was made stays, and the next scrub completes
@@ -166,10 +167,12 @@ class ScrubRepair:
         return replace(finding, healed=True)
 
     async def replace_or_discard(self, finding: TaskAction) -> TaskAction:
-        """Deletes what is left of a damaged segment, after copying again those of its records that still exist.
+        """Copies as many of a lost segment's records as the sources have, then deletes the segment.
+
+        Records that no source has are given up. Returns the finding with the outcome.
 
         Raises:
-            AquiferError: a step failed, or the leader was not asked; nothing is given up then.
+            AquiferError: a step failed, or the leader is not registered. No records are given up.
         """
         segment = finding.segment
         if (assignment := self._registry.leader(segment.topic_id_partition)) is None:
@@ -198,10 +201,10 @@ class ScrubRepair:
     async def _copy_again(
         self, assignment: Assignment, segment: RemoteLogSegmentMetadata, *, parts: bool
     ) -> bool:
-        """Copies a lost segment's records from its sources, and returns whether that restored them all.
+        """Copies a lost segment's records from its sources. Returns whether all were restored.
 
-        If the sources have only some of the records, they are copied only with `parts`. The
-        leader's active segment is rolled first if it has any of the records.
+        `parts` allows a partial restoration. Without it, nothing is copied unless the sources have
+        all the records. The leader's active segment is rolled first if it has any of the records.
         """
         tip, broker = assignment.topic_id_partition, self._logs.broker(assignment)
         await self._logs.prepare(assignment)
@@ -229,8 +232,11 @@ class ScrubRepair:
     async def _sources(self, assignment: Assignment, segment: RemoteLogSegmentMetadata) -> _Sources:
         """Finds the segments from which a lost segment's records can be copied again.
 
-        The segments that it replaced are preferred if they have all its offsets, and next the
-        leader's local segments if those have all its records. Otherwise both kinds are returned.
+        The result is the first of these that applies:
+
+        1. The segments that a rewrite replaced with the lost one, if they have all its offsets.
+        2. The leader's local segments, if they have all its records.
+        3. Both kinds together, which may still lack some records.
         """
         log = await self._local_log(assignment, segment)
         lost_offsets, replaced = (
@@ -246,15 +252,18 @@ class ScrubRepair:
         uncovered = without(
             uncovered, (range(rolled.base_offset, rolled.end_offset + 1) for rolled in local)
         )
-        ends = (rolled.end_offset + 1 for rolled in log.segments)
-        active_segment_start = max([log.local_log_start_offset, *ends])
+        offsets_after_rolled = (rolled.end_offset + 1 for rolled in log.segments)
+        active_segment_start = max([log.local_log_start_offset, *offsets_after_rolled])
         return _Sources(
             log=log,
             local=local,
             replaced=replaced,
+            # Local segments alone are not whole, even if they span all offsets: case 2 failed.
             is_whole=bool(replaced) and not uncovered,
-            # The lost segment ends among the stable records of the active segment, and the leader
-            # has its last offset in the same leader epoch.
+            # A roll helps if all of these hold:
+            # - The lost segment is not compacted, since local records cannot replace such a one.
+            # - Its last offset is in the active segment, below the last stable offset.
+            # - The leader has that offset in the same leader epoch as the lost segment.
             needs_roll=not segment.is_compacted
             and active_segment_start < lost_offsets.stop <= log.last_stable_offset
             and log.epoch_cache().epoch_for_offset(segment.end_offset)

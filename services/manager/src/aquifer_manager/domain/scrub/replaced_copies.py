@@ -39,10 +39,14 @@ class ReplacedCopies:
         self._clock = clock
 
     async def of(self, lost: RemoteLogSegmentMetadata) -> list[RemoteLogSegmentMetadata]:
-        """Returns the intact replaced segments within the offsets of `lost` that are safe to restore.
+        """Returns the inputs of the rewrite that produced `lost`, if they are safe to restore.
 
-        A segment is left out if a later one of them has replaced it in turn, or if it could bring
-        back a value whose tombstone a later compaction has removed.
+        The inputs are the replaced segments that lie within the offsets of `lost` and are still
+        intact in the store. Two kinds of input are left out:
+
+        - An outdated input, which another input of a higher generation has replaced.
+        - An input that may hold a deleted value whose tombstone a later compaction has removed
+          (`has_outlived`). Restoring it would bring that value back.
         """
         if not lost.generation:  # a broker's copy has replaced nothing
             return []
@@ -50,17 +54,12 @@ class ReplacedCopies:
             listed_segments(self._metadata, lost.topic_id_partition, lost.start_offset)
         ) as listing:
             listed = [segment async for segment in listing]
-        inputs = await self._intact(
-            [
-                segment
-                for segment in listed
-                if is_replaced(segment)
-                and lost.start_offset
-                <= segment.start_offset
-                <= segment.end_offset
-                <= lost.end_offset
-            ]
-        )
+        within_lost = [
+            segment
+            for segment in listed
+            if lost.start_offset <= segment.start_offset <= segment.end_offset <= lost.end_offset
+        ]
+        inputs = await self._intact([segment for segment in within_lost if is_replaced(segment)])
         later_rewrites = [
             other
             for other in listed
@@ -78,7 +77,11 @@ class ReplacedCopies:
         ]
 
     async def copy(self, assignment: Assignment, segment: RemoteLogSegmentMetadata) -> None:
-        """Stores a replaced segment under a new id, because a deletion that has started cannot be taken back."""
+        """Restores a replaced segment by copying its log and indexes to a new segment.
+
+        The copy needs a new id, because metadata has the replaced segment as being deleted, and
+        that state cannot be undone.
+        """
         copy = replace(
             segment,
             segment_id=RemoteLogSegmentId.generate(segment.topic_id_partition),

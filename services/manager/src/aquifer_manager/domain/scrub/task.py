@@ -58,10 +58,12 @@ class _Checked:
 class ScrubTask:
     """Reports missing, extra and corrupt segments, and repairs them on request.
 
-    Safe during copies and deletions. Both listings are streamed. An unlisted segment is then checked against
-    the history, to recognize copies that started meanwhile, and must have a minimum age. A segment is missing
-    only if metadata still has it as finished afterwards. A run ends early after many findings.
-    Stored segments younger than `grace_ms` are not yet called extra.
+    A scrub streams the listings of the store and of metadata, and ends early after many findings.
+    It is safe while segments are copied and deleted:
+
+    - An unlisted segment is extra only if it is at least `grace_ms` old, and its history in
+      metadata shows no copy that started during the scrub.
+    - A segment is missing only if metadata still has it as finished after the store was checked.
     """
 
     def __init__(
@@ -175,8 +177,12 @@ class ScrubTask:
     ) -> tuple[list[TaskAction], Coverages]:
         """Lists metadata again to confirm the findings of `checked`, and to compute coverage.
 
-        Returns the findings whose segments are still finished in metadata, and the coverage of the
-        unlisted and the damaged segments by the other segments in the checked range.
+        A segment that was deleted during the check only looked missing or corrupt, so a finding is
+        confirmed only if its segment is still finished in metadata.
+
+        Returns:
+            The confirmed findings, and the coverage of each unlisted, missing or corrupt segment.
+            Only segments that were checked and had no finding count towards that coverage.
         """
         suspects = {finding.segment.segment_id.id: finding for finding in checked.findings}
         coverages = Coverages([*unlisted, *(finding.segment for finding in checked.findings)])
@@ -190,9 +196,10 @@ class ScrubTask:
                         still_finished.add(segment.segment_id.id)
                 elif checked.to_offset is None or segment.start_offset <= checked.to_offset:
                     coverages.note(segment)
-        return [
+        confirmed = [
             finding for segment_id, finding in suspects.items() if segment_id in still_finished
-        ], coverages
+        ]
+        return confirmed, coverages
 
     async def _find_extra(
         self,
@@ -203,8 +210,8 @@ class ScrubTask:
     ) -> list[TaskAction]:
         """Returns a finding for each unlisted segment that is extra, with a remedy if it may be removed.
 
-        `log` is the leader's log, if known. Other segments can span one of the `gaps` without
-        having its records, so they do not prove that a segment in a gap is a duplicate.
+        `log` is the leader's log, if known. A segment that overlaps one of the `gaps` is never
+        taken for a duplicate: other segments can span a gap without having the gap's records.
         """
         findings = []
         for segment in unlisted:
@@ -212,9 +219,8 @@ class ScrubTask:
             reason = await classify_extra(
                 self._metadata, segment, coverage, log, any_listed=coverages.any_noted
             )
-            if reason is ExtraReason.NOT_IN_METADATA and any(
-                gap.start <= segment.end_offset and segment.start_offset < gap.stop for gap in gaps
-            ):
+            looks_like_duplicate = reason is ExtraReason.NOT_IN_METADATA
+            if looks_like_duplicate and _overlaps_gap(segment, gaps):
                 reason = ExtraReason.MAY_BE_THE_ONLY_COPY
             if reason is not None:
                 remedy = Remedy.REMOVE if reason.proven else Remedy.NONE
@@ -271,9 +277,11 @@ class ScrubTask:
     async def _heal(self, finding: TaskAction, *, discard_lost: bool) -> TaskAction:
         """Applies a finding's remedy, and returns the finding with the outcome or the error.
 
-        With `discard_lost`, a missing or corrupt segment that cannot simply be removed is replaced
-        as far as its records still exist, and is then deleted. A manifest without a log is removed
-        too.
+        `discard_lost` adds two repairs:
+
+        - An extra segment that has a manifest but no log object is removed.
+        - A missing or corrupt segment whose remedy is not REMOVE is checked once more. If it is
+          still damaged, the records that exist elsewhere are copied, and the segment is deleted.
         """
         may_discard = discard_lost and finding.action is not ActionKind.EXTRA
         try:
@@ -286,7 +294,8 @@ class ScrubTask:
                     return _without_remedy(finding, "it is intact now")
                 return await self._repair.replace_or_discard(finding)
             is_missing = finding.action is ActionKind.MISSING
-            return await (self._repair.heal_missing if is_missing else self._remove_orphan)(finding)
+            apply_remedy = self._repair.heal_missing if is_missing else self._remove_orphan
+            return await apply_remedy(finding)
         except AquiferError as error:
             segment_id = str(finding.segment.segment_id.id)
             logger.warning("finding_not_healed", segment_id=segment_id, error=str(error))
@@ -309,7 +318,10 @@ class ScrubTask:
         """
         segment = finding.segment
         tip = segment.topic_id_partition
-        coverage, any_listed = Coverage(segment), False
+        coverage = Coverage(segment)
+        # Whether metadata has other segments of the partition. If it knows nothing of the
+        # partition, it may be the wrong database, and `classify_extra` allows no removal.
+        any_listed = False
         async with closing(listed_segments(self._metadata, tip)) as listing:
             async for other in listing:
                 if other.segment_id == segment.segment_id:
@@ -317,9 +329,10 @@ class ScrubTask:
                 if other.start_offset > segment.end_offset:
                     any_listed = True
                     break
-                if other.state is not _FINISHED or other.end_offset < segment.start_offset:
+                may_cover = other.state is _FINISHED and other.end_offset >= segment.start_offset
+                if not may_cover:
                     any_listed = True
-                elif await self._check(other, deep=False) is None:
+                elif await self._check(other, deep=False) is None:  # its objects exist
                     any_listed = True
                     coverage.note(other)
         log = await self._repair.leader_log(tip)
@@ -327,6 +340,10 @@ class ScrubTask:
         if reason is None or not reason.proven:
             return _without_remedy(finding, "it is no longer a proven orphan")
         return await self._repair.remove(finding)
+
+
+def _overlaps_gap(segment: RemoteLogSegmentMetadata, gaps: Sequence[range]) -> bool:
+    return any(gap.start <= segment.end_offset and segment.start_offset < gap.stop for gap in gaps)
 
 
 def _without_remedy(finding: TaskAction, detail: str) -> TaskAction:

@@ -72,9 +72,12 @@ class SqlAccessStore:
         self._signal = signal
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
-        """Returns all ACLs and credentials, or None if the caller has `cached` the current version.
+        """Returns all ACLs and credentials, or None if the calling broker's copy is up to date.
 
-        A `seen_version` above the database's first marks the stored state as suspended.
+        Args:
+            seen_version: The highest access version that the broker has seen. If the database has
+                a lower one, it has lost changes, and this call marks its state as suspended.
+            cached: Whether the broker still has the ACLs and credentials of `seen_version`.
         """
 
         async def suspend(connection: AsyncConnection) -> None:
@@ -173,10 +176,11 @@ class SqlAccessStore:
 async def advance_access(
     connection: AsyncConnection, *, suspended: bool | None = None, above: int = 0
 ) -> None:
-    """Raises the access version above `above` and the current time in microseconds.
+    """Increases the access version.
 
-    Using the time keeps a restored database from reusing a version. `suspended` sets or ends the
-    suspension; None leaves it as it is.
+    The new version is greater than the old one, than `above`, and than the current time in
+    microseconds. Using the time keeps a restored database from reusing a version. `suspended` sets
+    or ends the suspension; None leaves it as it is.
     """
     await connection.execute(
         update(cluster).values(
@@ -188,13 +192,15 @@ async def advance_access(
 
 async def change_quotas(connection: AsyncConnection, changes: QuotaChanges) -> None:
     """Stores validated changes of quotas, in which None removes a quota. Needs the cluster's lock."""
-    names = client_quota.columns.keys()
-    rows = [
-        dict(zip(names, (*_quota_row_key(key), bytes_per_s), strict=True))
+    # Every changed quota is deleted, and those with a new value are inserted again.
+    removed_keys = [_quota_row_key(key) for key in changes]
+    column_names = client_quota.columns.keys()  # the primary key's columns, and then the value's
+    added_rows = [
+        dict(zip(column_names, (*_quota_row_key(key), bytes_per_s), strict=True))
         for key, bytes_per_s in changes.items()
         if bytes_per_s is not None
     ]
-    await apply_rows(connection, client_quota, list(map(_quota_row_key, changes)), rows)
+    await apply_rows(connection, client_quota, removed_keys, added_rows)
     await advance_quotas(connection)
 
 
@@ -227,6 +233,7 @@ async def apply_rows(
         )
     if added_rows:
         await connection.execute(insert(table).on_conflict_do_nothing(), added_rows)
+        # Each limit maps a bound to the SQL aggregate that it applies to, such as the row count.
         limits = _LIMITS[table]
         amounts = await connection.execute(select(*limits.values()).select_from(table))
         for bound, amount in zip(limits, amounts.one(), strict=True):

@@ -137,9 +137,10 @@ async def list_bounds(
 async def record_bounds(
     connection: AsyncConnection, bounds: Sequence[StoredBounds]
 ) -> list[StoredBounds]:
-    """Stores each of the bounds whose row is still at the version that the caller has read.
+    """Stores new bounds, and returns the stored bounds of the given partitions that have losses.
 
-    Returns the stored bounds of those of the given partitions that have losses.
+    Each entry of `bounds` carries the row version that the caller read. An entry is skipped if its
+    row has changed since.
     """
     rows = _given(
         [

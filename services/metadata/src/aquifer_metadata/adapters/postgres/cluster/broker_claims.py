@@ -47,17 +47,18 @@ async def take(
     Args:
         registered: The id's row in the broker table.
         length: How long the claim lasts.
-        longest: A claim that ends further ahead than this dates from before the clock was set
-            back, and does not count.
+        longest: The longest time that any claim lasts. An earlier claim with more time left was
+            made before the clock was set back, so it is ignored.
 
     Raises:
         PreconditionError: Another process has the id (STALE_BROKER_EPOCH).
     """
     if registered is not None and registered.incarnation == claim.incarnation:
-        return
+        return  # This process has registered already, so it needs no claim.
     last_claim = await _find(connection, claim.broker_id, longest)
-    lacks_last_claims_lock = last_claim is None or last_claim.lock_id != claim.lock_id
-    if lacks_last_claims_lock:
+    # With the same `lock_id`, the last claim is from this process or from one that has ended.
+    may_belong_to_another = last_claim is None or last_claim.lock_id != claim.lock_id
+    if may_belong_to_another:
         if last_claim is not None and last_claim.is_live:
             raise _starting(last_claim)
         if registered is not None and registered.alive:
@@ -83,9 +84,13 @@ async def redeem(
 ) -> None:
     """Checks that a registering broker may have its id, and ends its claim, which a lease replaces.
 
-    A broker without a claim of its own is refused if another process has a live claim. It is also
-    refused if the id's holder is alive, and either made a claim or has none of the same log
-    directories. `registered` is the id's row in the broker table.
+    `announced` is the registering broker. `registered` is the id's row in the broker table, which
+    describes the id's *holder*. A broker that made the last claim is always accepted. Any other is
+    refused in these cases:
+
+    - Another process has a live claim.
+    - The holder is alive, and registered with a claim.
+    - The holder is alive, and shares no log directory with the broker, so it is another broker.
 
     Stored by 0.2.0: registrations without a claim, whose brokers only the directory ids tell apart.
 
@@ -95,7 +100,7 @@ async def redeem(
     last_claim = await _find(connection, announced.broker_id, longest)
     of_broker = broker_claim.c.broker_id == announced.broker_id
     if last_claim is not None and last_claim.incarnation == announced.incarnation:
-        ended = func.to_timestamp(0)
+        ended = func.to_timestamp(0)  # The claim expires, but its row stays for the `lock_id`.
         await connection.execute(update(broker_claim).where(of_broker).values(expires_at=ended))
         return
     if last_claim is not None and last_claim.is_live:
@@ -104,11 +109,10 @@ async def redeem(
         holder_has_claimed = (
             last_claim is not None and last_claim.incarnation == registered.incarnation
         )
-        if holder_has_claimed or (
-            announced.log_dirs
-            and registered.log_dirs
-            and {*announced.log_dirs}.isdisjoint(registered.log_dirs)
-        ):
+        if holder_has_claimed:
+            raise _running(registered)
+        both_have_log_dirs = announced.log_dirs and registered.log_dirs
+        if both_have_log_dirs and {*announced.log_dirs}.isdisjoint(registered.log_dirs):
             raise _running(registered)
     await forget(connection, announced.broker_id)
 

@@ -98,9 +98,11 @@ class SqlBrokerStore:
         self._lease_ms = lease_ms
         self._stateless_lease_ms = stateless_lease_ms or lease_ms
         self._longest_lease = timedelta(milliseconds=lease_ms) + _OTHERS_LEASES
+        # Renews leases and claims quickly, without waiting for any lock.
         self._renewals = Renewals(
             database, lease_ms=lease_ms, stateless_lease_ms=self._stateless_lease_ms
         )
+        # Commits registrations and departures in groups, under the cluster's lock.
         self._membership = MembershipChanges(database, signal)
         # Brokers that start together wait for the cluster's lock without taking the whole pool.
         self._change_slots = asyncio.Semaphore(_CONCURRENT_CHANGES)
@@ -149,8 +151,8 @@ class SqlBrokerStore:
     async def register(self, broker_: BrokerInfo) -> Lease:
         """Grants a broker a lease and any leadership that it is eligible for. Idempotent.
 
-        A process that already holds a lease keeps its broker epoch. Any other gets a new epoch, if
-        it passes the checks of level, kind, authorizer and claim.
+        A process that already holds a lease keeps its broker epoch. Any other process gets a new
+        epoch, if it may join the cluster and no other process has its id.
 
         Raises:
             PreconditionError: Another process has the id (STALE_BROKER_EPOCH).
@@ -167,30 +169,20 @@ class SqlBrokerStore:
             ):
                 # This process holds the lease already.
                 return await self._register_again(changes, existing, broker_)
-            check_level(
-                f"broker {broker_.broker_id}", broker_.level, await cluster_level(connection)
-            )
-            await check_same_kind(connection, broker_)
-            if existing is None or existing.incarnation != broker_.incarnation:
-                await check_has_authorizer(connection, broker_)
-            if existing is not None:
-                _refuse_older(existing, broker_)
-                stateless.check_successor(broker_, rows.broker_from_row(existing))
-            else:
-                registered = await connection.execute(select(func.count()).select_from(broker))
-                BROKERS.check(registered.scalar_one() + 1)
+            await _check_may_join(connection, existing, broker_)
             await broker_claims.redeem(connection, broker_, existing, longest=self._longest_lease)
             return await self._register_with_new_epoch(changes, existing, broker_)
 
         async def start_lease(connection: AsyncConnection, lease: Lease) -> None:
-            """Restarts the lease at the end, since moving partitions may have taken longer than one."""
+            """Restarts the lease just before the commit; moving partitions may have used it up."""
             await connection.execute(
                 update(broker)
                 .filter_by(broker_id=broker_.broker_id, broker_epoch=lease.broker_epoch)
                 .values(lease_expires_at=self._lease_end(broker_.is_stateless))
             )
 
-        # A caller that missed the response must not queue again while its new lease runs out.
+        # This call may be a retry of one that timed out. It then waits for the first attempt and
+        # returns that lease, which could run out if the retry queued for the cluster's lock again.
         name = f"registration of {broker_.incarnation}"
         await self._membership.wait_for(name)
         if (lease := await self._unchanged_registration(broker_)) is not None:
@@ -291,9 +283,11 @@ class SqlBrokerStore:
     async def expire_leases(self, checked_s: float) -> Sequence[int]:
         """Expires the leases that had ended by `checked_s`, and returns the ids of their brokers.
 
-        `checked_s` is a time on the database's clock. A lease also expires if it ends much later
-        than a new one would, because the clock was then set back. The brokers' partitions get new
-        leaders. Nothing is expired while another replica of this service is doing the same.
+        `checked_s` is a time on the database's clock. The brokers' partitions get new leaders.
+        Nothing is expired while another replica of this service is expiring leases.
+
+        A lease that ends further ahead than the longest possible lease is expired too. It was
+        granted before the clock was set back, and would keep a dead broker alive for too long.
         """
         checked_at = func.least(func.to_timestamp(checked_s), func.now())
         too_late = func.now() + self._longest_lease
@@ -301,8 +295,8 @@ class SqlBrokerStore:
             broker.c.alive,
             or_(broker.c.lease_expires_at < checked_at, broker.c.lease_expires_at > too_late),
         )
-        # Compared with None, because a broker may have the id 0.
-        if await self._database.reserved.scalar(overdue) is None:
+        first_overdue_id = await self._database.reserved.scalar(overdue)
+        if first_overdue_id is None:  # 0 is a valid broker id
             return ()
 
         async def work(connection: AsyncConnection) -> Sequence[int]:
@@ -366,7 +360,7 @@ class SqlBrokerStore:
         announced: BrokerInfo,
     ) -> Lease:
         """Updates the row of a process that already holds a lease, and keeps its broker epoch."""
-        brokers = await rows.load_brokers(changes.connection)
+        brokers_before = await rows.load_brokers(changes.connection)
         await changes.connection.execute(
             update(broker)
             .where(broker.c.broker_id == announced.broker_id)
@@ -374,14 +368,15 @@ class SqlBrokerStore:
         )
         if rows.broker_values(rows.broker_from_row(existing)) != rows.broker_values(announced):
             changes.broker_ids.add(announced.broker_id)
-        if may_move_partitions(brokers, await rows.load_brokers(changes.connection)):
-            # This rule changes nothing itself. `apply_transition` then adjusts each partition to the
-            # brokers that can serve clients.
+        brokers_after = await rows.load_brokers(changes.connection)
+        if may_move_partitions(brokers_before, brokers_after):
+            # `apply_transition` adjusts each partition to the brokers that can serve clients. Only
+            # that adjustment is needed here, so the lambda returns the partition unchanged.
             await apply_transition(
                 changes,
                 topic_partition.c.replicas.contains([announced.broker_id]),
                 lambda partition, **_: partition,
-                brokers_before=brokers,
+                brokers_before=brokers_before,
             )
         return self._lease_of(changes, announced, existing.broker_epoch)
 
@@ -401,6 +396,7 @@ class SqlBrokerStore:
         defaults_before = (
             None if existing is None else await rows.load_broker_defaults(changes.connection)
         )
+        # Earlier processes are remembered, so that `_refuse_older` can keep them from returning.
         replaced_incarnations = (
             [] if existing is None else [*existing.replaced_incarnations, existing.incarnation]
         )
@@ -428,6 +424,7 @@ class SqlBrokerStore:
         def registered(
             partition: PartitionInfo, *, live: Mapping[int, int], unclean: bool
         ) -> PartitionInfo:
+            """Notes log directories that the broker lost, then updates the ISR and the leader."""
             prepared = leadership.succeeded(partition, former, announced)
             return leadership.registered(
                 prepared, announced.broker_id, live, intact=logs_are_intact, unclean=unclean
@@ -481,8 +478,10 @@ async def _delete(changes: cluster_log.ClusterTransaction, condition: ColumnElem
         .returning(broker.c.broker_id, broker.c.broker_epoch, broker.c.features)
     )
     for broker_id, broker_epoch, features in (await connection.execute(statement)).all():
-        # This broker's registration moved groups between coordinators. Its epoch is kept, so that
-        # it still fences the coordinators that missed that registration.
+        # A registration moves groups between coordinators, so a coordinator is fenced if it has
+        # not seen the highest broker epoch. That check must include deleted brokers, so the
+        # cluster's row keeps their highest epoch. The row also keeps whether this broker enforced
+        # ACLs, which read replicas need to know when no broker is registered.
         highest = func.greatest(cluster.c.removed_broker_epoch, broker_epoch)
         await connection.execute(
             update(cluster).values(
@@ -508,6 +507,27 @@ def _is_used(broker_id: int) -> ColumnElement[bool]:
         exists().where(broker_claim.c.broker_id == broker_id),
         exists().where(topic_partition.c.replicas.contains([broker_id])),
     )
+
+
+async def _check_may_join(
+    connection: AsyncConnection, existing: rows.BrokerRow | None, announced: BrokerInfo
+) -> None:
+    """Raises unless a process that holds no lease may register.
+
+    The process must support the cluster level, and agree with the database on whether the cluster
+    is a read replica. A new process needs an authorizer if the cluster has ACLs. A process with a
+    known id must be a valid successor, and a new id must fit the limit on brokers.
+    """
+    check_level(f"broker {announced.broker_id}", announced.level, await cluster_level(connection))
+    await check_same_kind(connection, announced)
+    if existing is None or existing.incarnation != announced.incarnation:
+        await check_has_authorizer(connection, announced)
+    if existing is not None:
+        _refuse_older(existing, announced)
+        stateless.check_successor(announced, rows.broker_from_row(existing))
+    else:
+        registered = await connection.execute(select(func.count()).select_from(broker))
+        BROKERS.check(registered.scalar_one() + 1)
 
 
 def _refuse_older(existing: rows.BrokerRow, announced: BrokerInfo) -> None:

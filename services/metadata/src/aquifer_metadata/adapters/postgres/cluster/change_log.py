@@ -85,6 +85,12 @@ class ClusterTransaction:
                 wal_floor=func.greatest(cluster.c.wal_floor, floor),
             )
         )
+        # A topic in `self.topic_ids` has changed as a whole, so it lists no partitions.
+        changed_partitions = {
+            topic_id.hex: sorted(numbers)
+            for topic_id, numbers in self.partitions.items()
+            if topic_id not in self.topic_ids
+        }
         await self.connection.execute(
             insert(cluster_change).values(
                 version=version,
@@ -92,13 +98,7 @@ class ClusterTransaction:
                 topic_ids=sorted(topic_ids - self.deleted_topic_ids),
                 deleted_topic_ids=sorted(self.deleted_topic_ids),
                 broker_configs=sorted(self.broker_configs),
-                # A topic in `self.topic_ids` has changed as a whole, so it lists no partitions.
-                partitions={
-                    topic_id.hex: sorted(numbers)
-                    for topic_id, numbers in self.partitions.items()
-                    if topic_id not in self.topic_ids
-                }
-                or None,
+                partitions=changed_partitions or None,
             )
         )
         if version % _PRUNE_EVERY == 0:

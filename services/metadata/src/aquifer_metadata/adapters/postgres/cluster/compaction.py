@@ -33,10 +33,11 @@ async def check_may_compact(
     Raises:
         InvalidConfigurationError: The change is refused.
     """
-    if not is_compacted_remotely(requested_configs(configs)) or is_compacted_remotely(
-        requested_configs(before)
-    ):
+    # `requested_configs` counts a topic that is being converted as coordinated.
+    if not is_compacted_remotely(requested_configs(configs)):
         return
+    if is_compacted_remotely(requested_configs(before)):
+        return  # The topic was compacted and coordinated before this change.
     if await connection.scalar(STATE_IN_USE):
         remedy = (
             "a coordinated topic can be compacted only with segment metadata in PostgreSQL; see "

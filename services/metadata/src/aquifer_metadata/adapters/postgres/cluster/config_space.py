@@ -32,7 +32,10 @@ class ConfigSpace:
         self._used_bytes: int | None = None
 
     async def take(self, configs: Mapping[str, str], before: Mapping[str, str]) -> None:
-        """Reserves space for a resource's configs before they are written. Only large sets that grow cost a query.
+        """Counts the growth of a resource's configs against the cluster's limit on their size.
+
+        Call it before `configs` replaces `before`. The cluster's total is queried once, at the
+        first large set that grows, and later growth in this transaction is added to it.
 
         Raises:
             InvalidConfigurationError: The cluster's configs would be too large.
@@ -54,7 +57,7 @@ class ConfigSpace:
         Raises:
             InvalidRequestError: The name is too long, or too many brokers or groups have configs.
         """
-        if not name:
+        if not name:  # The row for all brokers counts against no limit.
             return
         is_group = name.startswith(GROUP_CONFIG_PREFIX)
         stored.CONFIG_RESOURCE_NAME.check(stored.size_of(name.removeprefix(GROUP_CONFIG_PREFIX)))

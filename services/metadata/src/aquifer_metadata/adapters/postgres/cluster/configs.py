@@ -36,6 +36,7 @@ from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
 from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic, topic_partition
+from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.metadata_topic import check_protected_configs
 from aquifer_metadata.domain.partitions import leadership
@@ -84,16 +85,12 @@ class SqlConfigStore:
             if resource.type is ConfigResourceType.BROKER:
                 configs = apply_changes(before, changes)
                 check_config_sizes(configs, before)
-                if configs and not before:
+                if configs and not before:  # The number of configured resources is limited.
                     await space.admit(resource.name, validate_only=validate_only)
             else:
-                configs = apply_changes(before, defaults.made_explicit(changes, before))
-                configs = configs_to_store(configs, before, {change.key for change in changes})
-                await admit_conversion(connection, resource.name, before=before, after=configs)
-                check_protected_configs(before, configs)
-                check_link_followed(resource.name, before, configs)
-                defaults.check(configs, before)
-                await check_may_compact(connection, configs, before)
+                configs = await _checked_topic_configs(
+                    connection, resource.name, before, changes, defaults
+                )
                 await self._switch_tiering(
                     transaction,
                     resource.name,
@@ -102,12 +99,14 @@ class SqlConfigStore:
                     after=configs,
                     validate_only=validate_only,
                 )
-            await space.take(configs, before)
+            await space.take(configs, before)  # checks the limit on the size of all configs
             if not validate_only and configs != before:
                 await _write(transaction, resource, configs)
                 if resource.type is ConfigResourceType.BROKER:
+                    # The cluster's topic defaults follow those of the brokers.
                     await compare_defaults(transaction, defaults)
                 elif is_true(configs, UNCLEAN_ELECTION):
+                    # Partitions without a leader may be able to elect one now.
                     await apply_transition(
                         transaction, _is_partition_of(resource.name), leadership.reconfigured
                     )
@@ -129,13 +128,16 @@ class SqlConfigStore:
     ) -> None:
         """Applies a change of `remote.storage.enable` to a topic's remote partitions.
 
-        Disabling tiering marks them for deletion. Enabling it reopens those whose deletion has
-        finished. That is done even if the setting was true already, since the topic's remote data
-        may be deleted.
+        Disabling tiering marks the remote partitions for deletion. Enabling it reopens fully
+        deleted remote partitions, so that they accept segments again. A request that sets the key
+        to true reopens them even if the key was true already, because a tiered topic's remote data
+        can have been deleted too.
         """
-        is_same = before.get(REMOTE_STORAGE_ENABLE) == after.get(REMOTE_STORAGE_ENABLE)
-        if all(change.key != REMOTE_STORAGE_ENABLE for change in changes) and is_same:
+        is_requested = any(change.key == REMOTE_STORAGE_ENABLE for change in changes)
+        is_changed = before.get(REMOTE_STORAGE_ENABLE) != after.get(REMOTE_STORAGE_ENABLE)
+        if not is_requested and not is_changed:
             return
+        was_tiered = is_true(before, REMOTE_STORAGE_ENABLE)
         connection = transaction.connection
         topic_id = await connection.scalar(select(topic.c.topic_id).where(topic.c.name == name))
         assert topic_id is not None
@@ -144,15 +146,20 @@ class SqlConfigStore:
             has_deleted_partitions = await tiering_switch.check_deletions_finished(
                 connection, topic_id
             )
-            if not (validate_only or is_true(before, REMOTE_STORAGE_ENABLE)):
+            if validate_only:
+                return
+            if not was_tiered:
+                # Records the topic's earlier record deletions as final, so not in the trash.
                 await self._fates.tiering_begins(connection, topic_id)
-            if has_deleted_partitions and not validate_only:
+            if has_deleted_partitions:
                 await tiering_switch.reopen(connection, topic_id, **origin)
                 await apply_transition(transaction, _is_partition_of(name), leadership.tiered_again)
-        elif is_true(before, REMOTE_STORAGE_ENABLE) and not validate_only:
+        elif was_tiered and not validate_only:
+            # Records how long the topic's remote segments stay in the trash.
             await self._fates.tiering_ends(connection, topic_id, name, after)
-            # A cancelled conversion also ends tiering, but is not meant to cost a record.
-            if any(change.key == REMOTE_STORAGE_ENABLE for change in changes):
+            # If the user disabled tiering, the audit must not report the remote records as lost.
+            # A cancelled conversion also ends tiering, but a loss would then be a real one.
+            if is_requested:
                 await give_up_remote_part(connection, topic_id)
             await mark_topic(
                 connection, topic_id, name, tiered=True, reason="tiering disabled", **origin
@@ -170,6 +177,24 @@ class SqlConfigStore:
         )
         defaults: Mapping[str, str] | None = await self._database.scalar(query)
         return defaults
+
+
+async def _checked_topic_configs(
+    connection: AsyncConnection,
+    name: str,
+    before: Mapping[str, str],
+    changes: Sequence[ConfigChange],
+    defaults: BrokerDefaults,
+) -> dict[str, str]:
+    """Returns the configs to store for a topic after `changes`, or raises if they are refused."""
+    configs = apply_changes(before, defaults.made_explicit(changes, before))
+    configs = configs_to_store(configs, before, {change.key for change in changes})
+    await admit_conversion(connection, name, before=before, after=configs)
+    check_protected_configs(before, configs)
+    check_link_followed(name, before, configs)
+    defaults.check(configs, before)
+    await check_may_compact(connection, configs, before)
+    return configs
 
 
 async def _read(connection: AsyncConnection, resource: ConfigResource) -> Mapping[str, str]:
@@ -209,7 +234,7 @@ async def _write(
         .where(topic.c.name == resource.name)
         .values(
             configs=configs,
-            # This flag says why expiration is paused, so it ends with the pause.
+            # This flag records that a restore paused expiration. It is cleared when the pause ends.
             paused_by_restore=topic.c.paused_by_restore & is_true(configs, EXPIRATION_PAUSED),
         )
         .returning(topic.c.topic_id)

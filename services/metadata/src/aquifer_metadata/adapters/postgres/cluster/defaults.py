@@ -39,8 +39,10 @@ async def brokers_changed(
 ) -> None:
     """Recomputes the cluster's defaults after a broker has come or gone.
 
-    An `orderly` change, unlike a lease expiry, starts the waiting time `CHANGE_AFTER`. `before` has
-    the brokers' earlier defaults, if a broker may have returned with edited ones.
+    Args:
+        orderly: The broker registered or left on purpose. A default that depends on this change
+            is then adopted after `CHANGE_AFTER`. A lease expiry cancels that wait instead.
+        before: The brokers' earlier defaults, if a broker may have returned with edited ones.
     """
     change_at = func.now() + CHANGE_AFTER if orderly else None
     await changes.connection.execute(update(cluster).values(defaults_change_at=change_at))
@@ -50,7 +52,7 @@ async def brokers_changed(
 async def compare_defaults(
     changes: ClusterTransaction, before: BrokerDefaults | None = None
 ) -> bool:
-    """Recomputes the cluster's defaults, and returns whether they changed.
+    """Recomputes and stores the cluster's defaults, and returns whether they changed.
 
     `before` has the brokers' defaults before an operator's edit.
     """
@@ -58,6 +60,7 @@ async def compare_defaults(
     state = (await connection.execute(_STATE)).one()
     current = {default["key"]: ClusterDefault(**default) for default in state.defaults}
     brokers = await load_broker_defaults(connection)
+    # `has_waited` is None if no waiting time was started, and otherwise whether that time is over.
     trigger = Trigger(
         edited=() if before is None else edited_keys(before, brokers),
         is_awaited=state.has_waited is not None,
@@ -65,23 +68,19 @@ async def compare_defaults(
     )
     topic_configs: Sequence[Mapping[str, str]] = ()
     some_broker_differs = any(
-        set(values_of(key, brokers).values()) - {default.value} for key, default in current.items()
+        value != default.value
+        for key, default in current.items()
+        for value in values_of(key, brokers).values()
     )
     if some_broker_differs:  # only then does it matter whether a topic relies on a default
         topic_configs = (await connection.scalars(select(topic.c.configs).distinct())).all()
-    agreed = (
-        agree(
-            key,
-            current.get(key),
-            brokers,
-            trigger,
-            is_relied_on=any(
-                relies_on(key, explicit, current.values()) for explicit in topic_configs
-            ),
-        )
-        for key in DELETING_KEYS
-    )
-    if (rows := [asdict(default) for default in agreed if default]) == state.defaults:
+    rows = []
+    for key in DELETING_KEYS:
+        is_relied_on = any(relies_on(key, explicit, current.values()) for explicit in topic_configs)
+        agreed = agree(key, current.get(key), brokers, trigger, is_relied_on=is_relied_on)
+        if agreed:
+            rows.append(asdict(agreed))
+    if rows == state.defaults:
         return False
     await connection.execute(update(cluster).values(defaults=rows))
     return True

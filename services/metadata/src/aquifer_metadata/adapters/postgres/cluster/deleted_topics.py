@@ -115,8 +115,9 @@ async def remove_partitions(
 ) -> None:
     """Removes the partitions of deleted topics, and marks their remote partitions for deletion.
 
-    `names` maps each topic's id to its name. A topic is marked if it has remote partitions in the
-    database, or is among `tiered`, the topics whose configs say that they may have remote data.
+    `names` maps each topic's id to its name. `tiered` has the topics whose configs say that they
+    may have remote data. Those are marked even if the database has no remote partitions of them,
+    because a first copy may be in progress.
     """
     if not names:
         return
@@ -134,7 +135,9 @@ async def remove_partitions(
             now_ms=now_ms,
             trace_id=trace_id,
         )
+    # Remote partitions that were deleted when tiering was disabled get this deletion's time.
     await date_finished_deletions(connection, marked, now_ms=now_ms)
+    # Save the leader epochs, so that a topic created again under the same id starts above them.
     await keep_leader_epochs(connection, tiered)
     await known_topics.note_deleted(connection, names)
     for table in (tables.partition_bounds, tables.topic_partition):

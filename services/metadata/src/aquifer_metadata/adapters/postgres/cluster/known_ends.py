@@ -58,10 +58,15 @@ class ReportedEnds:
     """Collects what leaders report about the ends of their logs in one transaction."""
 
     def __init__(self) -> None:
+        # Each `ResumedLog` is a partition, a leader epoch and an offset.
         self._high_watermarks: list[ResumedLog] = []
+        # The log ends of hidden partitions, which no audit asks for.
         self._hidden_ends: list[ResumedLog] = []
+        # Where recovered leaders resume. The second list repeats those whose partition lost
+        # records when an operator gave up a missing replica.
         self._resumed: list[ResumedLog] = []
         self._resumed_after_loss: list[ResumedLog] = []
+        # Topic id -> the offsets that its hidden partitions skipped after such a loss.
         self._gaps: defaultdict[uuid.UUID, list[Gap]] = defaultdict(list)
 
     def add(self, stored: StoredPartition, report: ReplicaReport, after: PartitionInfo) -> None:
@@ -69,20 +74,25 @@ class ReportedEnds:
 
         `stored` is the partition before the report, and `after` is its state after the report.
         """
-        (topic_id, partition), before = stored.key, stored.state
+        topic_id, partition = stored.key
+        before = stored.state
         log_at = partial(ResumedLog, topic_id, partition, report.leader_epoch)
         if report.high_watermark:
             self._high_watermarks.append(log_at(report.high_watermark))
         if stored.is_hidden and report.log_end is not None:
             self._hidden_ends.append(log_at(report.log_end.offset))
         has_recovered = before.leader_recovering and not after.leader_recovering
-        if not has_recovered or (offset := report.resume_offset) is None:
+        offset = report.resume_offset
+        if not has_recovered or offset is None:
             return
-        self._resumed.append(resumed := ResumedLog(topic_id, partition, after.leader_epoch, offset))
+        resumed = ResumedLog(topic_id, partition, after.leader_epoch, offset)
+        self._resumed.append(resumed)
+        # `min_resume_offset` is 0 unless an operator has given up a missing replica.
         resumes_after_loss = 0 < before.min_resume_offset <= offset
         if resumes_after_loss:
             self._resumed_after_loss.append(resumed)
-            # The gap lets a restore from the trash say that the topic has not returned whole.
+            # The leader skipped the offsets of the lost records. They are recorded as a gap, so
+            # that a later restore from the trash can report that records are missing.
             if stored.is_hidden and 0 < report.skipped_offsets <= offset:
                 gap = Gap(partition, offset - report.skipped_offsets, offset, accepted=True)
                 self._gaps[topic_id].append(gap)

@@ -127,8 +127,8 @@ async def attached(
     """Returns the partitions of a topic with a given id, ready to continue the id's earlier data.
 
     Each partition gets a leader epoch above those of its remote segments and of its log in the
-    journal. One with several replicas starts without a leader, so that their logs are compared
-    first. The rows of the remote partitions stay locked until the end of the transaction.
+    journal. A partition with several replicas starts without a leader, so that the replicas' logs
+    are compared first. The rows of the remote partitions stay locked until the transaction ends.
 
     Raises:
         AlreadyExistsError: another topic has the id.
@@ -143,11 +143,11 @@ async def attached(
     rows = await _LOCK_REMOTE_PARTITIONS.rows(connection, {"topic_id": topic_id})
     for row in rows:
         _check_remote_partition_fits(new, row, len(partitions))
-    epochs = {row.partition: row.leader_epoch for row in rows}
+    highest_epochs = {row.partition: row.leader_epoch for row in rows}
     journal_logs = (await connection.execute(_LOGS, {"topic_id": topic_id})).all()
-    for partition_number, leader_epoch in journal_logs:
-        _check_log_fits(new, partition_number, len(partitions))
-        epochs[partition_number] = max(epochs.get(partition_number, -1), leader_epoch)
+    for number, leader_epoch in journal_logs:
+        _check_log_fits(new, number, len(partitions))
+        highest_epochs[number] = max(highest_epochs.get(number, -1), leader_epoch)
     lacks_journal_logs = is_coordinated(new.configs) and not journal_logs
     if lacks_journal_logs and await connection.scalar(_WAS_LEFT_OUT, {"topic_id": topic_id}):
         raise PreconditionError(
@@ -156,13 +156,12 @@ async def attached(
             reason=ErrorReason.INVALID_PARTITION_TRANSITION,
             metadata={"from": "", "to": ""},
         )
-    return tuple(
-        replace(
-            recovering,
-            leader_epoch=max(recovering.leader_epoch, epochs.get(recovering.partition, -1) + 1),
-        )
-        for recovering in map(leadership.recovering, partitions)
-    )
+    prepared: list[PartitionInfo] = []
+    for recovering in map(leadership.recovering, partitions):
+        first_unused_epoch = highest_epochs.get(recovering.partition, -1) + 1
+        new_epoch = max(recovering.leader_epoch, first_unused_epoch)
+        prepared.append(replace(recovering, leader_epoch=new_epoch))
+    return tuple(prepared)
 
 
 async def note_deleted(connection: AsyncConnection, topic_ids: Collection[uuid.UUID]) -> None:
@@ -188,8 +187,9 @@ async def above_deleted(
 ) -> tuple[PartitionInfo, ...]:
     """Returns the new partitions with leader epochs above those of every deleted topic.
 
-    This is for topics with a given id, which an erased topic may have had. Transaction coordinators
-    remember positions in the erased topic's logs, and those positions must not occur again.
+    Use it for a topic with a given id, because an erased topic may have had the same id.
+    Transaction coordinators remember positions (leader epoch and offset) in the erased topic's
+    logs. Higher epochs keep those positions from occurring in the new logs.
     """
     lowest = (await connection.execute(select(cluster.c.deleted_leader_epoch))).scalar_one() + 1
     return tuple(

@@ -96,6 +96,7 @@ class SqlMetadataTopicStore:
             existing = await _find(connection)
             if state_of(existing) is not TopicState.RETIRED:  # an absent topic counts as RETIRED
                 return
+            # A RETIRED topic shows that the segment metadata was moved to PostgreSQL.
             if existing is not None or await connection.scalar(_HAS_METADATA):
                 raise wrong_backend(
                     f"this cluster has its segment metadata in PostgreSQL; {USE_POSTGRESQL}."
@@ -133,8 +134,9 @@ class SqlMetadataTopicStore:
     ) -> None:
         """Moves the metadata topic from the state `source` to `target`. Idempotent.
 
-        If `checksum` is given, PostgreSQL must match it: it is the sum of the partitions' versions
-        at the end of an export, and otherwise the number of segments.
+        `checksum`, if given, detects segment metadata that changed during the move. When `source`
+        is EXPORTING, it must equal the sum of the partitions' versions in PostgreSQL. Otherwise it
+        must equal the number of segments there.
 
         Raises:
             ConcurrentUpdateError: The topic is in neither state, or the checksum differs.
@@ -180,10 +182,11 @@ class SqlMetadataTopicStore:
     async def replace(
         self, topic_id: KafkaUuid, state: TopicState, page: PartitionSnapshot
     ) -> None:
-        """Stores in PostgreSQL one page of a partition's metadata from the metadata topic.
+        """Imports one page of a partition's metadata from the metadata topic into PostgreSQL.
 
-        A page without segments erases the partition's rows and sets its offsets. Other pages add
-        their segments. The metadata topic must still have `topic_id` and be in `state`.
+        A page without segments resets the partition: it deletes the stored segments, and sets the
+        page's offsets. Any other page adds its segments. The metadata topic must still have
+        `topic_id` and be in `state`.
         """
         tip = page.topic_id_partition
         if state not in (TopicState.ACTIVE, TopicState.IMPORTING):
@@ -192,7 +195,7 @@ class SqlMetadataTopicStore:
             raise InvalidRequestError(f"a segment does not belong to {tip}")
         now_ms = self._clock.now_ms()
         partition = partition_key(tip).values | {"topic": tip.topic, "leader_epoch": -1}
-        origin = {
+        origin = {  # for the segments' history
             "writer_leader_epoch": None,
             "trace_id": "",
             "now_ms": now_ms,
@@ -201,6 +204,7 @@ class SqlMetadataTopicStore:
 
         async def work(connection: AsyncConnection) -> None:
             await _lock_state(connection, topic_id, state)
+            # `TAKE_PARTITION` creates or locks the partition's row, and raises its version.
             if not page.segments:
                 await write_statements.TAKE_PARTITION.rows(connection, partition)
                 await _reset(connection, page, now_ms)
@@ -209,7 +213,7 @@ class SqlMetadataTopicStore:
                 values = segment_values(segment) | origin | {"version": locked.version}
                 added = await connection.scalar(write_statements.ADD, values)
                 if added and segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
-                    await references.reference(connection, values)
+                    await references.reference(connection, values)  # makes it visible to lookups
 
         await self._database.write(work)
 
@@ -292,8 +296,9 @@ async def _reset(connection: AsyncConnection, page: PartitionSnapshot, now_ms: i
         tables.remote_log_epoch,
     ):
         await connection.execute(delete(table).filter_by(**key))
-    if rows := [
+    epoch_rows = [
         key | {"leader_epoch": epoch, "highest_offset": offset}
         for epoch, offset in page.highest_offsets.items()
-    ]:
-        await connection.execute(insert(tables.remote_log_epoch), rows)
+    ]
+    if epoch_rows:
+        await connection.execute(insert(tables.remote_log_epoch), epoch_rows)

@@ -58,17 +58,19 @@ class PartitionFactory:
 
     def __init__(self, defaults: TopicDefaults) -> None:
         self._defaults = defaults
+        # Each of these facts is None until it is first read from the database.
         self._brokers: tuple[BrokerInfo, ...] | None = None
         self._default_counts: dict[str, DefaultCount] | None = None
-        self._drained: frozenset[int] | None = None
+        self._drained: frozenset[int] | None = None  # ids of the brokers that are being retired
         self._cluster_partition_count: int | None = None
         self._homes_per_broker: Counter[int] | None = None
         self._shards: ShardChooser | None = None
 
     def check_total(self, growths: Iterable[tuple[int, int]]) -> None:
-        """Checks a request, given as the partition counts of its topics before and after.
+        """Checks the limit on the number of partitions that one request adds to all its topics.
 
-        A topic with too many partitions does not count: it is refused on its own, without any work.
+        `growths` has each topic's partition count before and after the request. A topic that would
+        exceed the limit per topic is left out of the total, because it is refused separately.
 
         Raises:
             InvalidRequestError: the request creates too many partitions (INVALID_PARTITIONS).
@@ -92,11 +94,13 @@ class PartitionFactory:
 
     async def count_of(self, connection: AsyncConnection, new: NewTopic) -> int:
         """Returns the number of partitions that a new topic asks for, or else the default."""
-        if new.assignments or new.num_partitions != -1:
-            return len(new.assignments) or new.num_partitions
+        if new.assignments:
+            return len(new.assignments)
+        if new.num_partitions != -1:
+            return new.num_partitions
         if new.topic_id is not None:
-            # A topic with a given id may be a restored one. The brokers' default could add
-            # partitions to it, and so move its keys.
+            # A request that names the id may restore an earlier topic. The brokers' default is not
+            # used, because extra partitions would change which partition each key goes to.
             return self._defaults.num_partitions or 1
         return (await self.default_counts(connection))[NUM_PARTITIONS].value
 
@@ -176,17 +180,18 @@ class PartitionFactory:
         A replicated topic gets the `assignments`, or else `factor` replicas that are spread over
         the brokers. For a coordinated topic, both are only validated.
         """
-        first, has_homes = len(topic.partitions), is_coordinated(topic.configs)
+        first = len(topic.partitions)
+        coordinated = is_coordinated(topic.configs)
         if assignments:
             placement.check_assignments(
                 assignments,
                 first_partition=first,
                 known=frozenset(broker.broker_id for broker in await self.brokers(connection)),
-                max_replicas=None if has_homes else self._defaults.max_replication_factor,
+                max_replicas=None if coordinated else self._defaults.max_replication_factor,
             )
-        elif has_homes:
+        elif coordinated:
             placement.check_unused_factor(factor)
-        if has_homes:
+        if coordinated:
             return await self._build_coordinated(connection, topic, range(first, first + count))
         replicas = assignments or await self._assign_replicas(
             connection, topic.configs, first_partition=first, count=count, factor=factor
@@ -259,6 +264,7 @@ class PartitionFactory:
             replication_factor=factor,
             # Varies with the cluster's size, so that topics do not all begin with the same broker.
             start=self._cluster_partition_count - first_partition,
+            # If a leader's partitions share their followers, WAL files need fewer commit requests.
             fixed_followers=is_true(configs, DISKLESS_ENABLE),
             drained=self._drained,
         )

@@ -70,18 +70,18 @@ async def apply_transition(
     configs = await rows.load_election_configs(
         connection, hosted_topic.c.topic_id.in_(affected.correlate(None))
     )
-    if not (
-        replicated_topic_ids := [
-            topic_id for topic_id in configs if not rows.has_homes(configs[topic_id])
-        ]
-    ):
+    replicated_topic_ids = [
+        topic_id for topic_id in configs if not rows.has_homes(configs[topic_id])
+    ]
+    if not replicated_topic_ids:
         return
     live = await rows.live_broker_epochs(connection)
     matching = await rows.load_partitions(
         connection, condition, rows.has_id_of(topic_partition.c.topic_id, replicated_topic_ids)
     )
     routed = await _routing_of(changes, matching, brokers_before)
-    changed, slices = {}, TransactionSlices(connection)
+    changed = {}
+    slices = TransactionSlices(connection)  # lets other tasks run during a long loop
     for stored in matching:
         after = routed(stored, transition(stored.state, live=live, unclean=stored.unclean))
         if after != stored.state:
@@ -106,14 +106,11 @@ class SqlPartitionStore:
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await rows.live_broker_epochs(changes.connection)
             loaded = await _by_id(changes.connection, requests)
-            # A former leader that has not heard of its topic's conversion is told that the partition
-            # does not exist (None). It would otherwise adopt the returned state, and lead again.
+            # A former leader may not have heard that its topic was converted to a coordinated one.
+            # It is told that the partition does not exist (None), because it would otherwise adopt
+            # the returned state, and lead again.
             current = [
-                None
-                if stored
-                and stored.coordinated
-                and request.leader_epoch != stored.state.leader_epoch
-                else stored
+                None if _is_from_former_leader(request, stored) else stored
                 for request, stored in zip(requests, loaded, strict=True)
             ]
             return await _apply_each(
@@ -147,6 +144,7 @@ class SqlPartitionStore:
                 )
             reported_ends = ReportedEnds()
             missing = [_key_of(report) for report in reports if report.is_missing]
+            # For each log that the broker has lost, the offset that the partition had reached.
             ends_of_missing = await known_ends(changes.connection, missing)
 
             def reported(report: ReplicaReport, stored: rows.StoredPartition) -> PartitionInfo:
@@ -157,11 +155,7 @@ class SqlPartitionStore:
                 after = leadership.reported(
                     before, broker_id, report, live, unclean=stored.unclean, known_end=known_end
                 )
-                is_from_leader = (before.leader, before.leader_epoch) == (
-                    broker_id,
-                    report.leader_epoch,
-                )
-                if is_from_leader:
+                if before.leader == broker_id and before.leader_epoch == report.leader_epoch:
                     reported_ends.add(stored, report, after)
                 return after
 
@@ -169,7 +163,10 @@ class SqlPartitionStore:
             results = await _apply_each(changes, zip(reports, loaded, strict=True), reported)
             await reported_ends.store(changes)
             outcomes = zip(loaded, results, strict=True)
-            if any(stored and stored.coordinated and result.changed for stored, result in outcomes):
+            has_coordinated_change = any(
+                stored and stored.coordinated and result.changed for stored, result in outcomes
+            )
+            if has_coordinated_change:  # The report may call for other homes.
                 await move_homes(changes)
             return results
 
@@ -178,7 +175,9 @@ class SqlPartitionStore:
     async def give_up_replicas(
         self, broker_id: int, topic_id: KafkaUuid, partitions: Collection[int]
     ) -> list[int]:
-        """Stops waiting for the logs that a broker lacks in these partitions. Idempotent.
+        """Gives up the logs that a broker has lost, so that elections stop waiting for them.
+
+        Only the topic's `partitions` are affected. Idempotent.
 
         Returns the numbers of the partitions in which the broker's replica was missing.
         """
@@ -190,13 +189,14 @@ class SqlPartitionStore:
                 topic_partition.c.topic_id == rows.to_uuid(topic_id),
                 topic_partition.c.partition == any_(literal(list(partitions), ARRAY(Integer))),
             )
+            with_missing_replica = [
+                (TopicPartition(topic=stored.topic, partition=stored.state.partition), stored)
+                for stored in loaded
+                if broker_id in stored.state.missing_replicas
+            ]
             return await _apply_each(
                 changes,
-                [
-                    (TopicPartition(topic=stored.topic, partition=stored.state.partition), stored)
-                    for stored in loaded
-                    if broker_id in stored.state.missing_replicas
-                ],
+                with_missing_replica,
                 lambda _, stored: leadership.given_up(
                     stored.state, broker_id, live, unclean=stored.unclean
                 ),
@@ -210,10 +210,13 @@ class SqlPartitionStore:
     ) -> tuple[list[PartitionResult], int]:
         """Holds elections, and returns a result for each partition and the cluster's version.
 
-        With `per_partition`, each partition succeeds or fails alone. Without it, the first error of
-        a named partition is raised and nothing changes, and an empty `partitions` means all that
-        clients see.
+        With `per_partition`, the elections are Kafka's PREFERRED or UNCLEAN ones, and each
+        partition succeeds or fails alone. Without it, there are two cases:
+
+        - If `partitions` is empty, every partition outside the trash holds an election.
+        - Otherwise the first error is raised, and nothing changes.
         """
+        elects_all = not partitions and not per_partition
         elect = leadership.elected_by_type if per_partition else leadership.elected
 
         def elected(stored: rows.StoredPartition, live: Mapping[int, BrokerInfo]) -> PartitionInfo:
@@ -224,16 +227,14 @@ class SqlPartitionStore:
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             brokers = await rows.load_brokers(changes.connection)
             live = {broker.broker_id: broker for broker in brokers if broker.alive}
-            by_name = await _by_name(
-                changes.connection, partitions if partitions or per_partition else None
-            )
+            by_name = await _by_name(changes.connection, None if elects_all else partitions)
             return await _apply_each(
                 changes,
                 [(name, by_name.get(name)) for name in partitions or by_name],
                 lambda _, stored: elected(stored, live),
             )
 
-        return await self._write(work, atomic=bool(partitions) and not per_partition)
+        return await self._write(work, atomic=not per_partition and not elects_all)
 
     async def reassign(
         self,
@@ -304,13 +305,14 @@ async def _apply_each[Request: IsrChange | ReplicaReport | TopicPartition](
 ) -> list[PartitionResult]:
     """Applies `rule` to each request and its partition, stores the changes, and returns the results.
 
-    A partition of None does not exist. An error of the rule becomes that request's result. A later
-    request for the same partition sees the state that the earlier one produced.
+    A request that is paired with None gets a "not found" error as its result. An error that the
+    rule raises also becomes that request's result. A later request for the same partition sees the
+    state that the earlier one produced.
     """
     changed: dict[rows.PartitionKey, PartitionInfo] = {}
     results, requests = [], list(requests)
     routed = await _routing_of(changes, [stored for _, stored in requests if stored])
-    slices = TransactionSlices(changes.connection)
+    slices = TransactionSlices(changes.connection)  # lets other tasks run during a long loop
     for request, stored in requests:
         await slices.pause()
         if stored is None:
@@ -357,6 +359,13 @@ async def _store(
     changes.note_partitions(changed)
 
 
+def _is_from_former_leader(request: IsrChange, stored: rows.StoredPartition | None) -> bool:
+    """Whether the partition is coordinated, and the request is from another leader epoch."""
+    if stored is None or not stored.coordinated:
+        return False
+    return request.leader_epoch != stored.state.leader_epoch
+
+
 def _key_of(request: IsrChange | ReplicaReport | HiddenPartition) -> rows.PartitionKey:
     return rows.to_uuid(request.topic_id), request.partition
 
@@ -366,6 +375,7 @@ async def _by_id(
 ) -> list[rows.StoredPartition | None]:
     """Loads the partition of each request by topic id, in order; None where it does not exist."""
     keys = list(map(_key_of, requests))
+    # The query matches every combination of these topics and numbers. Extra rows are ignored.
     numbers = literal(list({number for _, number in keys}), ARRAY(Integer))
     stored = await rows.load_partitions(
         connection,
@@ -390,7 +400,8 @@ async def _by_name(
         TopicPartition(topic=stored.topic, partition=stored.state.partition): stored
         for stored in await rows.load_partitions(connection, is_named)
     }
-    if hidden := [name for name in names or () if isinstance(name, HiddenPartition)]:
+    hidden = [name for name in names or () if isinstance(name, HiddenPartition)]
+    if hidden:
         loaded = zip(hidden, await _by_id(connection, hidden), strict=True)
         found |= {name: stored for name, stored in loaded if stored}
     return found

@@ -367,9 +367,11 @@ async def load_hosted_topics(
     topic_ids: Iterable[uuid.UUID],
     if_deleted: Iterable[uuid.UUID] = (),
 ) -> tuple[topology.TopicInfo, ...]:
-    """Returns the topics among `topic_ids` that brokers host, with their partitions.
+    """Returns topics that brokers host, with their partitions.
 
-    A topic among `if_deleted` is returned too, but only if it is hidden in the trash.
+    Args:
+        topic_ids: Topics to return whether they are visible or hidden in the trash.
+        if_deleted: Further topics, to return only if they are hidden in the trash.
     """
     ids, key = list(topic_ids), hosted_topic.c.topic_id
     is_named = has_id_of(key, [*ids, *if_deleted])
@@ -386,11 +388,11 @@ async def _with_partitions(
     for step in _in_steps(topics):
         query = select(topic_partition).where(has_id_of(topic_partition.c.topic_id, step))
         partitions |= await _load_states(connection, query)
-    return tuple(
-        await TransactionSlices(connection).map(
-            lambda key: replace(topics[key], partitions=tuple(partitions.get(key, ()))), topics
-        )
-    )
+
+    def completed(topic_id: uuid.UUID) -> topology.TopicInfo:
+        return replace(topics[topic_id], partitions=tuple(partitions.get(topic_id, ())))
+
+    return tuple(await TransactionSlices(connection).map(completed, topics))
 
 
 async def load_bare_topics(
@@ -400,9 +402,11 @@ async def load_bare_topics(
 
     `among` is the table `topic` or `hosted_topic`, to which the conditions must refer.
     """
+    # The table `topic` has only visible topics, and so lacks this column.
     is_hidden = among.c.get("is_hidden", false()).label("is_hidden")
     query = select(among.c.topic_id, among.c.name, among.c.configs, is_hidden).where(*conditions)
-    if not (rows := await Query(_TopicRow, query.order_by(among.c.name)).rows(connection)):
+    rows = await Query(_TopicRow, query.order_by(among.c.name)).rows(connection)
+    if not rows:
         return {}
     gaps: dict[uuid.UUID, list[Gap]] = defaultdict(list)
     gaps_query = (
@@ -462,13 +466,15 @@ async def _partition_pages[R: (PartitionRow, _HostedPartitionRow)](
     server-side cursor would stay open if the call were cancelled.
     """
     key = tuple_(*topic_partition.primary_key)
-    page = query = query.order_by(*topic_partition.primary_key).limit(_ROWS_PER_STEP + 1)
+    # With one extra row, a result of exactly `_ROWS_PER_STEP` rows needs no second statement.
+    first_page = query.order_by(*topic_partition.primary_key).limit(_ROWS_PER_STEP + 1)
+    page = first_page
     while True:
         rows = await Query(row_type, page).rows(connection)
         yield rows
         if len(rows) <= _ROWS_PER_STEP:
             return
-        page = query.where(key > rows[-1].key)
+        page = first_page.where(key > rows[-1].key)
 
 
 class _HostedState(NamedTuple):
@@ -484,8 +490,6 @@ async def load_partitions(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
 ) -> list[StoredPartition]:
     """Returns the partitions that meet conditions, hidden ones too, sorted by topic id and number."""
-    # An unclean election needs all replicas to be registered: after a database rebuild, one that has
-    # yet to register is not known to be dead.
     registered = set(await connection.scalars(select(broker.c.broker_id)))
     query = (
         select(topic_partition, hosted_topic.c.name, hosted_topic.c.is_hidden)
@@ -506,19 +510,26 @@ async def load_partitions(
 
     def stored(found: _HostedState) -> StoredPartition:
         configs = configs_by_topic[found.topic_id]
+        may_elect_unclean = (
+            is_true(configs, UNCLEAN_ELECTION)
+            # After a database rebuild, a replica that has yet to register is not known to be dead.
+            and registered.issuperset(found.state.replicas)
+            # A topic that is or was diskless never has unclean elections.
+            and not may_have_placeholders(configs)
+            # No client waits for a hidden partition, so its availability is not worth lost records.
+            and not found.is_hidden
+        )
         return StoredPartition(
             key=(found.topic_id, found.state.partition),
             topic=found.name,
             state=found.state,
-            unclean=is_true(configs, UNCLEAN_ELECTION)
-            and registered.issuperset(found.state.replicas)
-            # No client waits for a hidden partition, so no record is given up for it.
-            and not (may_have_placeholders(configs) or found.is_hidden),
+            unclean=may_elect_unclean,
             coordinated=has_homes(configs),
             leader_based=diskless_mode(configs) == "leader",
             is_hidden=found.is_hidden,
         )
 
+    # A topic that was deleted between the two queries has no configs, and is left out.
     present = (found for found in states if found.topic_id in configs_by_topic)
     return await TransactionSlices(connection).map(stored, present)
 

@@ -178,11 +178,14 @@ class SqlTopicStore:
             results.append(await self._create_one(creation, new))
             await asyncio.sleep(0)
         await creation.flush()
-        # Only topics with a new id start at offset 0. One with a given id may continue a log.
-        with_new_ids = (
-            result.topic for result, new in zip(results, topics, strict=True) if not new.topic_id
-        )
-        await begin_bounds(connection, [to_uuid(topic.topic_id) for topic in with_new_ids if topic])
+        # Tell the audit that the logs start at offset 0. That holds only for topics with a
+        # generated id, because a topic with a given id may continue an earlier log.
+        generated_ids = [
+            to_uuid(result.topic.topic_id)
+            for result, new in zip(results, topics, strict=True)
+            if not new.topic_id and result.topic
+        ]
+        await begin_bounds(connection, generated_ids)
         await known_topics.note_given_ids(connection, creation.given_ids)
         return TopicResults(results=tuple(results), version=await creation.changes.finish())
 
@@ -199,8 +202,8 @@ class SqlTopicStore:
     ) -> list[TopicResult]:
         """Deletes topics by name and by id, as part of a larger change.
 
-        Returns a result for each name, followed by one for each id. A topic that is named twice
-        does not exist the second time.
+        Returns a result for each name, followed by one for each id. If the request names a topic
+        twice, the second result says that the topic does not exist.
         """
         connection = changes.connection
         named = has_text_of(topic.c.name, names)
@@ -214,9 +217,13 @@ class SqlTopicStore:
         )
         to_delete: dict[uuid.UUID, str] = {}
 
-        def deleted(
+        def queue_deletion(
             topic_id: uuid.UUID | None, name: str, requested_id: KafkaUuid | None
         ) -> TopicResult:
+            """Adds a topic to `to_delete` if it may be deleted, and returns its result.
+
+            The request gave `name` or `requested_id`. `topic_id` is None for an unknown name.
+            """
             if topic_id is None or topic_id not in name_of or topic_id in to_delete:
                 return TopicResult.failed(name, _no_topic(str(requested_id or name)), requested_id)
             name = name_of[topic_id]
@@ -225,8 +232,8 @@ class SqlTopicStore:
             to_delete[topic_id] = name
             return TopicResult(name=name, topic_id=from_uuid(topic_id))
 
-        results = [deleted(id_of.get(name), name, None) for name in names]
-        results += [deleted(to_uuid(topic_id), "", topic_id) for topic_id in topic_ids]
+        results = [queue_deletion(id_of.get(name), name, None) for name in names]
+        results += [queue_deletion(to_uuid(topic_id), "", topic_id) for topic_id in topic_ids]
         if to_delete:
             await self._remove(changes, to_delete, configs)
         return results
@@ -269,7 +276,8 @@ class SqlTopicStore:
 
         async def checked(connection: AsyncConnection) -> TopicResults:
             results = await work(connection)
-            await check_topics_writable(connection)  # last, because the work locks the cluster
+            # The check comes last, so that it runs under the cluster's lock, which `work` takes.
+            await check_topics_writable(connection)
             return results
 
         results = await self._database.write_contended(checked)
@@ -281,10 +289,12 @@ class SqlTopicStore:
         connection = creation.changes.connection
         try:
             check_topic_name(new.name)
-            if new.topic_id and (
-                in_trash := await restoring.find_kept(connection, to_uuid(new.topic_id))
-            ):
-                return await self._restore_from_trash(creation, in_trash, new)
+            if new.topic_id:
+                in_trash = await restoring.find_kept(connection, to_uuid(new.topic_id))
+                if in_trash:
+                    return await self._restore_from_trash(creation, in_trash, new)
+            # A request to restore a topic must not create an empty one in place of an erased topic.
+            # If the topic was restored already, `_create_new` handles it as an existing topic.
             ids = [to_uuid(new.topic_id)] if new.topic_id else []
             if new.from_trash and not await load_hosted_topics(connection, ids):
                 cause = f"topic {new.name!r} has just been erased from the trash"
@@ -300,7 +310,8 @@ class SqlTopicStore:
         has already recovered the topic under this id, that topic is configured instead.
         """
         connection, new = creation.changes.connection, given
-        if new.topic_id is None and collision_name(new.name) not in creation.taken:
+        is_brand_new = new.topic_id is None and collision_name(new.name) not in creation.taken
+        if is_brand_new:  # It becomes coordinated by default if all brokers are stateless.
             new = await creation.factory.with_default_mode(connection, new)
         new = await known_topics.with_tiering(connection, new)
         new = replace(new, configs=configs_to_store(new.configs))
@@ -312,16 +323,18 @@ class SqlTopicStore:
         partitions = await creation.factory.of_new(connection, new)
         new = await creation.factory.with_declared_factor(connection, new)
         if new.topic_id is not None:
+            # The id may have earlier data, so the leader epochs must start above that data's.
             partitions = await known_topics.attached(connection, new, partitions)
             if not is_coordinated(new.configs):
                 partitions = await known_topics.above_deleted(connection, partitions)
         elif is_coordinated(new.configs):
             await require_coordinator(connection)
-        await creation.space.take(new.configs, {})
+        await creation.space.take(new.configs, {})  # checks the limit on the size of all configs
+        topic_id = KafkaUuid.ZERO
+        if not creation.validate_only:
+            topic_id = new.topic_id or KafkaUuid.random()
         created = TopicInfo(
-            topic_id=KafkaUuid.ZERO
-            if creation.validate_only
-            else new.topic_id or KafkaUuid.random(),
+            topic_id=topic_id,
             name=new.name,
             partitions=partitions,
             configs=await _initial_configs(connection, new),
@@ -331,6 +344,7 @@ class SqlTopicStore:
             creation.unwritten.append(created)
             if new.topic_id is not None:
                 creation.given_ids.append(to_uuid(new.topic_id))
+                # The id's remote partitions may be marked for deletion, and must be kept.
                 await known_topics.take_deletion_back(
                     connection, new.topic_id, now_ms=self._clock.now_ms(), trace_id=self._trace_id()
                 )
@@ -339,9 +353,10 @@ class SqlTopicStore:
     async def _restore_from_trash(
         self, creation: _Creation, kept: restoring.KeptTopic, given: NewTopic
     ) -> TopicResult:
-        """Takes the topic `kept` out of the trash, with the settings and extra partitions of `given`.
+        """Restores a topic from the trash, with the settings and extra partitions of the request.
 
-        All checks precede the first write.
+        `kept` is the topic in the trash, and `given` is the request. All checks precede the first
+        write, because a refusal does not roll back the transaction.
         """
         changes, factory = creation.changes, creation.factory
         connection = changes.connection
@@ -366,18 +381,12 @@ class SqlTopicStore:
         restored = TopicInfo(
             topic_id=KafkaUuid.ZERO, name=new.name, partitions=partitions, configs=dict(new.configs)
         )
-        added: tuple[PartitionInfo, ...] = ()
-        if (count := len(given.assignments) or given.num_partitions) > len(partitions):
-            added_assignments = {
-                number: given.assignments[number]
-                for number in given.assignments
-                if number >= len(partitions)
-            }
-            growth = NewPartitions(name=new.name, total_count=count, assignments=added_assignments)
-            added = await factory.of_grown(connection, restored, growth)
+        added = await _extra_partitions(creation, restored, given)
         await creation.space.take(new.configs, {})
         if not creation.validate_only:
-            if kept.saved:  # brokers do not host it, so it first becomes a hidden topic
+            # `reveal` needs a hidden topic, which brokers host. A saved topic is only a description
+            # in the trash, so it is turned into a hidden one first.
+            if kept.saved:
                 now_ms, trace_id = self._clock.now_ms(), self._trace_id()
                 await restoring.hide(changes, kept, partitions, now_ms=now_ms, trace_id=trace_id)
             restored = await restoring.reveal(changes, kept, new.configs)
@@ -411,7 +420,26 @@ class SqlTopicStore:
             changes, erased, tiered, now_ms=now_ms, trace_id=self._trace_id()
         )
         await deleted_topics.remove_names(changes, names)
-        await deleted_topics.make_due(connection, names.keys() - trashed if rules.grace_ms else ())
+        if rules.grace_ms:
+            # Managers would otherwise wait for the grace period before they delete remote data.
+            await deleted_topics.make_due(connection, erased.keys())
+
+
+async def _extra_partitions(
+    creation: _Creation, restored: TopicInfo, given: NewTopic
+) -> tuple[PartitionInfo, ...]:
+    """Builds the partitions that the request `given` asks for beyond those of a restored topic."""
+    present_count = len(restored.partitions)
+    wanted_count = len(given.assignments) or given.num_partitions
+    if wanted_count <= present_count:
+        return ()
+    assignments = {
+        number: replicas
+        for number, replicas in given.assignments.items()
+        if number >= present_count
+    }
+    growth = NewPartitions(name=restored.name, total_count=wanted_count, assignments=assignments)
+    return await creation.factory.of_grown(creation.changes.connection, restored, growth)
 
 
 async def _configure_recovered(
@@ -526,11 +554,13 @@ async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicIn
         topic.c.name == new.name,
         topic.c.configs.contains({EXPIRATION_PAUSED: "true"}),
     )
-    fits = matches and (
-        is_coordinated(matches[0].configs)
-        or new.replication_factor in (-1, len(matches[0].partitions[0].replicas))
-    )
-    return matches[0] if fits else None
+    if not matches:
+        return None
+    recovered = matches[0]
+    if is_coordinated(recovered.configs):  # It has no replicas, so any factor fits.
+        return recovered
+    stored_factor = len(recovered.partitions[0].replicas)
+    return recovered if new.replication_factor in (-1, stored_factor) else None
 
 
 async def _initial_configs(connection: AsyncConnection, new: NewTopic) -> dict[str, str]:

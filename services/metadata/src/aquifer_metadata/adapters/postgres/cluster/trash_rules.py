@@ -31,9 +31,10 @@ WHERE (step ->> 4)::bigint > {DATABASE_NOW_MS}
 class BrokerTrashRules:
     """The trash rules that brokers are sent.
 
-    These are the policy's rules, with one exception. While the trash *owes* records (deleted ones
-    that are in their grace period and not tiered yet) of a topic whose deletions the policy now
-    makes final, brokers are told that every topic has a trash. They then still tier those records.
+    These are the policy's rules, with one exception. An operator may turn off a topic's trash while
+    some of its deleted records are in their grace period and not tiered yet. The trash then *owes*
+    those records. As long as it owes any, brokers are told that every topic has a trash, so that
+    they still tier the records.
     """
 
     def __init__(self, database: Database, policy: TrashPolicy, clock: Clock) -> None:
@@ -50,10 +51,10 @@ class BrokerTrashRules:
         return TrashRules(grace_ms=max(rules.grace_ms, 1)) if self._is_owing else rules
 
     async def refresh(self, version: int) -> None:
-        """Checks, at most every `_INTERVAL_S`, whether the trash still owes records that the policy would drop.
+        """Checks whether the trash still owes records. It queries at most every `_INTERVAL_S`.
 
-        `version` is the cluster's version. Once nothing is owed, only a restart or a rebuild can
-        change that, so the checks end.
+        The checks stop once nothing is owed, because only a restart or a rebuild can change that.
+        A jump in `version`, the cluster's version, reveals a rebuild and starts the checks again.
         """
         may_be_rebuilt = abs(version - self._version) > _REBUILD_JUMP
         if may_be_rebuilt:
@@ -68,5 +69,7 @@ class BrokerTrashRules:
             return
         async with self._database.deadline(statements=1):
             rows = await self._database.rows(_OWING_UNTIERED, {})
+        # The rows name the topics with untiered records in their grace period. Those records are
+        # owed if the policy gives the topic no trash.
         self._is_owing = any(not rules.grace_ms_of(row.topic, {}) for row in rows)
         self._checked_s = self._clock.monotonic_s()

@@ -103,6 +103,7 @@ class SqlClusterWatch:
         self._clock = clock
         self._poll_s = poll_s
         self._heartbeat_s = heartbeat_s
+        # Each batcher lets concurrent watchers share one read. An error fails them all.
         batched: Any = partial(
             RequestBatcher,
             most_at_once=1,
@@ -112,10 +113,13 @@ class SqlClusterWatch:
         self._versions: RequestBatcher[None, int] = batched(self._read_version)
         self._deltas: RequestBatcher[_Position, ClusterUpdate | None] = batched(self._read_deltas)
         self._snapshots: RequestBatcher[None, ClusterUpdate] = batched(self._read_snapshot)
+        # As last read. The origin is the cluster id with the server run, and the connection count.
         self._version, self._origin = 0, ("", 0)
+        # A watcher's position -> the cached delta from that position, oldest first.
         self._kept: dict[_Position, _KeptDelta] = {}
         self._image = TopicImage()
         self._delta_reads, self._snapshot_reads = _Reads(database), _Reads(database)
+        # The last snapshot, which is reused while nothing changes.
         self._snapshot = ClusterUpdate(version=0, is_snapshot=True, cluster_id="")
 
     async def changes(
@@ -130,7 +134,8 @@ class SqlClusterWatch:
         last_sent_s = self._clock.monotonic_s()
         with self._signal.subscribe(CLUSTER) as subscription:
             while True:
-                if (change := await self._next(_Position(version, accepts_partial))) is not None:
+                change = await self._next(_Position(version, accepts_partial))
+                if change is not None:
                     yield change
                     version = change.version
                     last_sent_s = self._clock.monotonic_s()
@@ -139,13 +144,15 @@ class SqlClusterWatch:
                 if self._signal.is_listening:  # notifications arrive, so polls can be rarer
                     poll_s = max(poll_s, min(_NOTIFIED_POLL_S, self._heartbeat_s / 2))
                 silent_s = self._clock.monotonic_s() - last_sent_s
+                # The heartbeat goes out at the poll that is nearest to its due time.
                 if silent_s >= self._heartbeat_s - poll_s / 2:
                     yield ClusterUpdate(version=version, trash=self._trash_rules)
                     last_sent_s = self._clock.monotonic_s()
-                # All watchers poll at the same moments, so that one statement serves them.
-                await subscription.wait(
-                    poll_s - (self._clock.monotonic_s() + _EARLY_S) % poll_s + _EARLY_S
-                )
+                # All watchers poll when the clock reaches a multiple of `poll_s`, so that one
+                # statement serves them. `_EARLY_S` skips a multiple that a timer has just missed
+                # by ending early.
+                since_last_poll_s = (self._clock.monotonic_s() + _EARLY_S) % poll_s
+                await subscription.wait(poll_s - since_last_poll_s + _EARLY_S)
 
     async def _next(self, position: _Position) -> ClusterUpdate | None:
         """Returns a delta from a watcher's position, or else a snapshot; None if it is up to date."""
@@ -160,8 +167,8 @@ class SqlClusterWatch:
         It also refreshes the trash rules, and forgets the cached deltas that are old or may belong
         to another history than the database's.
         """
-        # This read needs a deadline. All watchers wait for it, and the signs of life that they get
-        # meanwhile keep them from starting again.
+        # Without a deadline, a stalled read would block all watchers indefinitely: the servicer
+        # keeps their streams alive meanwhile, so they would not time out and start again.
         async with self._database.deadline(statements=1):
             rows = await self._database.read(lambda connection: _HEAD.rows(connection, {}))
         version, server = rows[0] if rows else (0, "")
@@ -193,14 +200,13 @@ class SqlClusterWatch:
 
         async def work(connection: AsyncConnection) -> dict[_Position, ClusterUpdate]:
             head = await CLUSTER_HEAD.one_or_none(connection)
+            if head is None:  # The cluster is not initialized.
+                return {}
             loaded = {}
             for position in missing:
                 version, accepts_partial = position
-                if head and (
-                    delta := await load_delta(
-                        connection, version, head, accepts_partial=accepts_partial
-                    )
-                ):
+                delta = await load_delta(connection, version, head, accepts_partial=accepts_partial)
+                if delta:
                     loaded[position] = _with_cluster_values(delta, head, self._trash)
             return loaded
 
@@ -227,10 +233,12 @@ class SqlClusterWatch:
         loaded = _with_cluster_values(loaded, head, self._trash) if head else loaded
         # Returning the same object saves encoding it again.
         previous = self._snapshot
-        if loaded.topics is not previous.topics or (loaded, loaded.trash) != (
-            previous,
-            previous.trash,
-        ):
+        is_unchanged = (
+            loaded.topics is previous.topics  # `TopicImage` returns the same object if unchanged
+            and loaded == previous
+            and loaded.trash == previous.trash  # `==` on updates ignores this field
+        )
+        if not is_unchanged:
             self._snapshot = loaded
         return self._snapshot
 

@@ -90,8 +90,10 @@ class ConversionDriver:
         quickly.
         """
         started_s = time.monotonic()
-        is_still_idle = self._idle_since_s > max(self._signalled_s, started_s - _IDLE_POLL_S)
-        if is_still_idle:
+        # `_idle_since_s` is the time of the last query if that found no work, and otherwise -inf.
+        was_recently_idle = self._idle_since_s > started_s - _IDLE_POLL_S
+        has_new_signal = self._signalled_s >= self._idle_since_s
+        if was_recently_idle and not has_new_signal:
             return
         [(is_converting, has_obsolete)] = await self._database.rows(_HAS_WORK)
         self._idle_since_s = -inf if is_converting or has_obsolete else started_s
@@ -117,15 +119,19 @@ class ConversionDriver:
 async def _advance(topic_id: KafkaUuid, connection: AsyncConnection) -> Conversion | None:
     """Advances a conversion under the cluster's lock, and returns its new state; None if the conversion has ended."""
     changes, topic_uuid = await change_log.begin(connection), to_uuid(topic_id)
+    # Lock the reports against changes, and decide again: another replica may have acted meanwhile.
     await connection.execute(_HOLD_REPORTS, {"topic_id": topic_uuid})
-    if not (situations := await load_situations(connection, topic_id)):
+    situations = await load_situations(connection, topic_id)
+    if not situations:
         return None
     [situation] = situations
-    if (state := next_phase(situation)) == situation.conversion:
+    state = next_phase(situation)
+    if state == situation.conversion:
         return state
     # The replication factor is recorded in every phase, so that a rebuild finds it in the hand-over.
     factor = max(partition.replication_factor for partition in situation.topic.partitions)
     configs_with_factor = with_factor(situation.topic.configs, factor)
+    # At the end, the topic gets the configs of a coordinated topic in place of the conversion's.
     configs = (
         requested_configs(configs_with_factor)
         if state is None

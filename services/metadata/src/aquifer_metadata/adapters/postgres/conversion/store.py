@@ -90,20 +90,25 @@ async def load_situations(
     cluster_facts = (await connection.execute(_CLUSTER)).one()._asdict()
     brokers = await load_brokers(connection)
     reports = await _reports(connection, [to_uuid(topic.topic_id) for topic in topics])
-    return [
-        ConversionStatus(
-            topic=topic,
-            conversion=conversion,
-            brokers=brokers,
-            reports=reports[topic.topic_id],
-            transactions=await _count_unfinished_transactions(connection, topic.topic_id)
-            if conversion.phase is Phase.DRAINING
-            else 0,
-            **cluster_facts,
+    situations: list[ConversionStatus] = []
+    for info in topics:
+        conversion = conversion_of(info.configs)
+        if not conversion:  # The stored state is malformed.
+            continue
+        transactions = 0
+        if conversion.phase is Phase.DRAINING:  # This phase waits for open transactions to end.
+            transactions = await _count_unfinished_transactions(connection, info.topic_id)
+        situations.append(
+            ConversionStatus(
+                topic=info,
+                conversion=conversion,
+                brokers=brokers,
+                reports=reports[info.topic_id],
+                transactions=transactions,
+                **cluster_facts,
+            )
         )
-        for topic in topics
-        if (conversion := conversion_of(topic.configs))
-    ]
+    return situations
 
 
 async def _reports(

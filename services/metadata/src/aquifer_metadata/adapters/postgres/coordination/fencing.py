@@ -75,9 +75,10 @@ class FencedBatches[W, R]:
     """
 
     def __init__(self, database: Database, store: Store[W, R]) -> None:
-        """`store` makes the writes as if in order, and returns a result or an error for each.
+        """`store` applies a batch of writes, and returns a result or an error for each.
 
-        It must lock rows in a fixed order.
+        The outcome must be the same as if the writes ran one after another. `store` must lock rows
+        in a fixed order, so that concurrent batches cannot deadlock.
         """
         self._database = database
         self._store = store
@@ -87,6 +88,7 @@ class FencedBatches[W, R]:
                 self._commit,
                 slot=lambda: slots,
                 most_together=_MAX_WRITES,
+                # A single write can cause these errors, so the batch is split to find that write.
                 is_of_one=lambda error: isinstance(error, InvalidRequestError | DataError),
             )
         )
@@ -113,9 +115,8 @@ class FencedBatches[W, R]:
         If some writes are refused, the transaction is rolled back and tried again without them.
         """
         results: dict[int, R | AquiferError] = {}
-        while remaining := {
-            index: item for index, item in enumerate(batch) if index not in results
-        }:
+        while len(results) < len(batch):
+            remaining = {index: item for index, item in enumerate(batch) if index not in results}
             try:
                 results |= await self._database.write(partial(self._attempt, remaining))
             except _RefusedError as refused:
@@ -133,14 +134,19 @@ class FencedBatches[W, R]:
         writes, coordinations = zip(*batch.values(), strict=True)
         results = dict(zip(batch, await self._store(connection, writes), strict=True))
         fenced = await _fenced(connection, coordinations)
-        # If any write is fenced, only the fenced ones are refused in this attempt, because another
-        # write may have failed only because of them.
-        if errors := {
+        errors = {
             index: fenced[coordination]
             for index, (_, coordination) in batch.items()
             if coordination in fenced
-        } or {
-            index: result for index, result in results.items() if isinstance(result, AquiferError)
-        }:
+        }
+        # A write's own error counts only if no write is fenced. Otherwise a fenced write may have
+        # caused that error, and the next attempt will tell.
+        if not errors:
+            errors = {
+                index: result
+                for index, result in results.items()
+                if isinstance(result, AquiferError)
+            }
+        if errors:
             raise _RefusedError(errors)
         return results

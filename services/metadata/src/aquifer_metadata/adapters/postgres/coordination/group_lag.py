@@ -181,18 +181,22 @@ class SqlGroupLagStore:
             return LagSummary()
         async with self._turn:
             await self._database.snapshot(self._note_changes)
-            last_call = self._callers.get((kind, broker_id, limit)) or _Caller(0)
+            # `this_call` is registered before the query, to collect the changes made meanwhile.
+            last_call = self._callers.get((kind, broker_id, limit)) or _Caller(called_s=0)
             this_call = self._callers[kind, broker_id, limit] = _Caller(time.monotonic())
-        topics, outdated = {}, {}
+        topics = {}  # topic id -> its lags
+        outdated = {}  # the part of `ends` that must be queried
         for topic_id, offsets in ends.items():
             digest = hashlib.sha256(repr(offsets).encode()).digest()
             cached = last_call.topics.get(topic_id)
             if cached and cached.ends == digest and topic_id not in last_call.changed:
                 topics[topic_id] = cached
             else:
-                topics[topic_id], outdated[topic_id] = _TopicLags(digest), offsets
+                topics[topic_id] = _TopicLags(ends=digest)  # stays empty if no group reads it
+                outdated[topic_id] = offsets
         largest = defaultdict[KafkaUuid, list[GroupLag]](list)
         if outdated:
+            # Each row has one group's lag in a topic, and repeats that topic's totals.
             for row in await self._sum(kind, broker_id, outdated, limit):
                 topic_id = row.topic_id
                 largest[topic_id].append(GroupLag(row.group_id, topic_id, int(row.lag)))
@@ -212,11 +216,13 @@ class SqlGroupLagStore:
         if marks is None:
             self._cursor, self._callers = cursor, {}
             return
+        # Marks of topics and of share state carry a topic's id. Marks of offsets carry its name.
         by_id = (*marks.get(Subject.TOPIC, ()), *marks.get(Subject.SHARE, ()))
         ids = {uuid.UUID(mark.topic) for mark in by_id}
         if names := {mark.topic for mark in marks.get(Subject.OFFSETS, ())}:
             ids.update(await connection.scalars(_IDS, {"names": list(names)}))
-        changed, oldest_s = set(map(from_uuid, ids)), time.monotonic() - _IDLE_S
+        changed = set(map(from_uuid, ids))
+        oldest_s = time.monotonic() - _IDLE_S
         self._callers = {
             key: caller for key, caller in self._callers.items() if caller.called_s > oldest_s
         }

@@ -124,9 +124,11 @@ def without_lost_records(
 ) -> GroupOffset:
     """Returns a committed offset, lowered to where the log resumed if it refers to lost records.
 
-    A consumer can commit after a rewind for records that it read before. Only the offset's leader
-    epoch distinguishes that from progress in the new records, so an offset without an epoch is
-    kept. `resumed_at` has the leader epoch and the offset of each rewind.
+    `resumed_at` has the leader epoch and the offset of each rewind. For example, a log resumes at
+    offset 80 in epoch 5, and a consumer then commits offset 100 in epoch 4. That commit is for lost
+    records, so 80 is returned.
+
+    An offset without a leader epoch is kept, because it may be progress in the new records.
     """
     later_resume_offsets = (
         offset for epoch, offset in resumed_at if 0 <= committed.leader_epoch < epoch

@@ -110,7 +110,8 @@ class SqlGroupStateStore:
             return
 
         async def work(connection: AsyncConnection) -> None:
-            for error in filter(None, await _put_groups(connection, [put])):
+            [error] = await _put_groups(connection, [put])  # locks the group and checks its version
+            if error is not None:
                 raise error
             await connection.execute(delete(group_state).where(group_state.c.group_id == group_id))
             await connection.execute(delete(share_state).where(_SHARE.group_id == group_id))
@@ -134,7 +135,8 @@ class SqlGroupStateStore:
     ) -> None:
         """Replaces share states, and ends the claims on them. A start offset of -1 deletes a state.
 
-        If that leaves a topic without any state, all the group's rows for the topic are deleted.
+        A deleted state keeps its row, to record that the partition existed. Once the group has no
+        state left in a topic, all its rows for that topic are deleted.
         """
         rows = [_key(group_id, state) | _values(state) for state in states]
         is_group = _SHARE.group_id == group_id
@@ -148,6 +150,7 @@ class SqlGroupStateStore:
             _SHARE.topic_id.not_in(used_topics),
         )
         upsert = insert(share_state)
+        # `rows` have no token or sequence, so both return to their defaults, which ends any claim.
         replaced_columns = ("start_offset", "ranges", "token", "sequence")
         upsert = upsert.on_conflict_do_update(
             index_elements=_KEY, set_={name: upsert.excluded[name] for name in replaced_columns}
@@ -167,7 +170,9 @@ class SqlGroupStateStore:
     ) -> ShareState:
         """Makes the holder of `token` the only writer of a share partition, and returns its state.
 
-        A partition that was added after the group first had state for the topic starts at offset 0.
+        The group's first claim in a topic gives every partition a row with the start offset -1,
+        which means no state. A partition without a row was therefore added later, and starts at
+        offset 0.
 
         Raises:
             ConcurrentUpdateError: The group does not exist, or `leader_epoch` is not current.
@@ -186,6 +191,7 @@ class SqlGroupStateStore:
         )
 
         async def work(connection: AsyncConnection) -> ShareState:
+            # The lock keeps the group from being deleted during the claim.
             if await connection.scalar(group.with_for_update(read=True, key_share=True)) is None:
                 raise ConcurrentUpdateError(f"group {group_id!r} does not exist; join it first")
             await connection.execute(_note_partitions(group_id, topic_id))
@@ -200,7 +206,7 @@ class SqlGroupStateStore:
         self, group_id: str, state: ShareState, token: int, sequence: int, *, is_first: bool = False
     ) -> None:
         """Stores share state, unless the claim of `token` has ended or a higher `sequence` is stored."""
-        del is_first  # The servicer waits for the bucket.
+        del is_first  # Unused here: the servicer waits until a rebuild would keep a first write.
         row = _key(group_id, state) | _values(state) | {"token": token, "sequence": sequence}
         if not await self._share_updates.replace(row):
             raise ConcurrentUpdateError(f"the share state of {group_id!r} was reset or claimed")
@@ -246,7 +252,7 @@ def _note_partitions(group_id: str, topic_id: KafkaUuid) -> Insert:
             literal(group_id, _SHARE.group_id.type),
             topic_partition.c.topic_id,
             topic_partition.c.partition,
-            literal(-1),
+            literal(-1),  # the start offset of a row without delivery state
             literal([], _SHARE.ranges.type),
         )
         .where(topic_partition.c.topic_id == topic, ~is_known)

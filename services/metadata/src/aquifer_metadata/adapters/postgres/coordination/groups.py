@@ -63,10 +63,11 @@ _KEY = ("group_id", "topic", "partition", "offset")
 
 
 def _marking(value: str, condition: str) -> TextClause:
-    """Returns the statement that sets `awaited_sequence` to the SQL `value` in the given rows.
+    """Returns a statement that sets the mark (`awaited_sequence`) of offsets to the SQL `value`.
 
-    It changes only rows that still have the given offset and whose mark meets the SQL `condition`.
-    It skips a row that is locked, or has changed since the statement began.
+    The statement's parameters are one array for each name in `_KEY`. It changes a row only if the
+    row still has that offset, and its mark meets the SQL `condition`, such as "= 0". It skips a row
+    that is locked, or has changed since the statement began.
     """
     return text(f"""
         UPDATE group_offset
@@ -121,10 +122,11 @@ class SqlGroupStore:
     """Implements `GroupStore`."""
 
     def __init__(self, database: Database, exposure: Exposure | None = None) -> None:
-        self._exposure = exposure
+        self._exposure = exposure  # None: commits do not wait until their offsets are secured.
         self._database = database
         self._due = offset_expiry.DueOffsetFinder(database)
         self._commits = FencedBatches(database, _store_commits)
+        # The first sets marks of 0 to the number of the next export, and the second clears marks.
         self._mark_awaited = FencedBatches(database, partial(_mark, _AWAITED))
         self._mark_secured = FencedBatches(database, partial(_mark, _SECURED))
 
@@ -138,11 +140,13 @@ class SqlGroupStore:
     ) -> bool:
         """Stores a group's offsets atomically, and returns whether the commit may be acknowledged.
 
-        If the commit has a first or a lower offset, this waits until the offset is secured. Without
-        `may_wait`, it returns False instead of waiting, and the caller repeats the call.
+        A group's first offset in a partition, or one below the stored offset, is marked and must
+        be secured first. With `may_wait`, this call waits for that. Without it, the call returns
+        False if a rebuild could undo the offset, and the caller must repeat the commit.
 
-        The offset stays marked meanwhile, so a repeat waits too. Once the manifest that the mark
-        names is stored, a repeat succeeds however slow manifests are.
+        The mark stays until the offset is secured, so a repeated commit is not acknowledged early.
+        The mark names the manifest export that will have the offset. Once that export is stored, a
+        repeated commit succeeds without waiting for another, however slow exports are.
         """
         commit, rows = _Commit(group_id, offsets), len(offsets)
         has_marked_offset = offsets and await self._commits.write(commit, coordinator, rows=rows)
@@ -257,7 +261,9 @@ async def _store_commits(connection: AsyncConnection, commits: Sequence[_Commit]
         for commit in commits
         for value in commit.offsets
     }
-    rows = [_row(key[0], latest[key]) for key in sorted(latest)]
+    rows = [
+        _row(group_id, latest[group_id, name, number]) for group_id, name, number in sorted(latest)
+    ]
     marked_rows = await _COMMIT.rows(connection, {"rows": json.dumps(rows, ensure_ascii=False)})
     marked_keys = {
         (from_stored_text(group_id), name, number) for group_id, name, number in marked_rows
@@ -270,7 +276,8 @@ def _row(group_id: str, value: GroupOffset) -> dict[str, object]:
         "group_id": to_stored_text(group_id),
         "metadata": to_stored_text(value.metadata),
         "topic_id": value.topic_id.raw.hex() if value.topic_id else None,
-        # Brokers that send no topic id do not store their classic groups either.
+        # Retention starts with the commit only if the broker sent a topic id. Brokers that send
+        # none do not store their classic groups, so retention starts at the group's next expiry.
         "retained_from_ms": value.commit_timestamp_ms if value.topic_id else None,
     }
 

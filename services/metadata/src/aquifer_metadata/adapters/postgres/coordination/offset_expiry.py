@@ -94,8 +94,9 @@ class DueOffsetFinder:
     async def _refresh(self, connection: AsyncConnection, time_ms: int, retention_ms: int) -> None:
         """Brings the candidates up to date for an expiry at `time_ms` with this default retention.
 
-        Only the changed pairs are read again, unless the last scan does not cover these arguments
-        or the changes are unknown. Then all offsets are scanned.
+        Usually only the pairs of group and topic with new commits are read again. All offsets are
+        scanned if `time_ms` is beyond the last scan's lookahead, if `retention_ms` is shorter than
+        in that scan, or if the change marks cannot tell what has changed.
         """
         is_covered = time_ms <= self._until_ms and retention_ms >= self._retention_ms
         # An empty cursor gives no marks (None), and so causes a full scan.
@@ -145,8 +146,11 @@ def _due_query(expiry_time_ms: int, retention_ms: int, after: DueOffsets | None)
 async def expire(connection: AsyncConnection, group_id: str, expiry: OffsetExpiry) -> int:
     """Deletes a group's expired and left-over offsets, and returns their number.
 
-    An offset stays if a transaction has one pending for its partition. A concurrent commit wins,
-    because its row is checked again. The retention of the group's unstarted offsets starts now.
+    It also starts the retention of the group's unstarted offsets.
+
+    A due offset is not deleted while a transaction has a pending offset for the same partition.
+    Nor is an offset that is being committed: its row is either locked and skipped, or checked again
+    with its new values.
     """
     is_due = or_(
         _by_default_retention(expiry.expiry_time_ms, expiry.retention_ms),

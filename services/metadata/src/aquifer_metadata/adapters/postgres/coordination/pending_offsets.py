@@ -149,6 +149,7 @@ async def stage(
     ids = sorted({each.transactional_id for each in stagings})
     locked = await connection.execute(_LOCK_ONGOING, {"ids": ids})
     ongoing = {(row.id, ProducerIdentity(*row.producer)) for row in locked}
+    # If a transaction stages several offsets for one group and partition, the last one wins.
     latest_offsets = {
         (each.transactional_id, each.group_id, offset.topic, offset.partition): offset
         for each in stagings
@@ -158,6 +159,7 @@ async def stage(
     pending_counts: dict[str, int] = {}
     if latest_offsets:
         offsets = latest_offsets.values()
+        # The statement takes one array for each column.
         columns = {
             "ids": [transactional_id for transactional_id, *_ in latest_offsets],
             "group_ids": [group_id for _, group_id, *_ in latest_offsets],
@@ -167,13 +169,14 @@ async def stage(
         await connection.execute(_STAGE, columns)
         pending_counts = dict((await connection.execute(_COUNT, {"ids": ids})).all())
     return [
-        (each.transactional_id, each.producer) in ongoing
-        and _within_limit(pending_counts.get(each.transactional_id, 0))
+        _true_or_refusal(pending_counts.get(each.transactional_id, 0))
+        if (each.transactional_id, each.producer) in ongoing
+        else False
         for each in stagings
     ]
 
 
-def _within_limit(count: int) -> bool | InvalidRequestError:
+def _true_or_refusal(count: int) -> bool | InvalidRequestError:
     """Returns True if a transaction may have this many pending offsets, and otherwise the refusal."""
     return count <= TRANSACTION_OFFSETS.most or TRANSACTION_OFFSETS.refusal(count)
 
@@ -185,8 +188,9 @@ async def resolve(connection: AsyncConnection, decisions: Mapping[str, bool]) ->
     topic that was deleted meanwhile is saved with that topic in the trash.
     """
     committed = [key for key, is_commit in decisions.items() if is_commit]
-    if of_deleted_topics := await connection.scalar(
-        _RESOLVE, {"ids": list(decisions), "committed": committed}
-    ):
+    values = {"ids": list(decisions), "committed": committed}
+    # The statement returns, as JSON, the committed offsets whose topics do not exist.
+    of_deleted_topics = await connection.scalar(_RESOLVE, values)
+    if of_deleted_topics:
         for statement in _RESOLVE_LEFT:
             await connection.execute(statement, {"left": of_deleted_topics})

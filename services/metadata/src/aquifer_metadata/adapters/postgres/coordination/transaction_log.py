@@ -149,8 +149,8 @@ class SqlTransactionLog:
     async def put(self, transaction: Transaction) -> Stored:
         """Stores a transaction if the stored state still has `transaction.version`, and returns the new version.
 
-        Storing a prepared state also commits or drops the transaction's pending offsets,
-        atomically.
+        Storing PREPARE_COMMIT or PREPARE_ABORT also commits or drops the transaction's pending
+        offsets, atomically.
 
         Raises:
             ConcurrentUpdateError: The stored state has another version.
@@ -159,11 +159,10 @@ class SqlTransactionLog:
         if not expected_version:
             new_version = await self._creations.write(transaction, None)
         else:
-            is_replaced = await (
-                self._decisions.write(transaction, None)
-                if _resolves_offsets(transaction)
-                else self._updates.replace(_next_row(transaction))
-            )
+            if _resolves_offsets(transaction):
+                is_replaced = await self._decisions.write(transaction, None)
+            else:
+                is_replaced = await self._updates.replace(_next_row(transaction))
             new_version = expected_version + 1 if is_replaced else None
         if new_version is None:
             raise ConcurrentUpdateError(
@@ -212,9 +211,10 @@ class SqlTransactionLog:
     async def _decide(
         self, connection: AsyncConnection, decided: Sequence[Transaction]
     ) -> list[bool]:
-        """Stores prepared states, and commits or drops the pending offsets of those that were stored.
+        """Stores transactions' decisions to commit or abort, and resolves their pending offsets.
 
-        Returns for each transaction whether it was stored, which needs its version to be current.
+        Returns for each transaction whether it was stored. A transaction with an outdated version
+        is not stored, and its offsets stay pending.
         """
         replaced = await self._updates.replace_in(connection, map(_next_row, decided))
         decisions = {
@@ -249,15 +249,18 @@ async def _take_over(
 async def _create(connection: AsyncConnection, new: Sequence[Transaction]) -> list[int | None]:
     """Inserts new transactional ids, and returns the first version of each, or None if it exists.
 
-    If an id occurs twice in the batch, only the first succeeds. The database chooses the versions.
+    If an id occurs twice in the batch, only its first occurrence succeeds. The database chooses
+    the versions.
     """
     rows: dict[str, dict[str, Any]] = {}
     for transaction in new:
         values = rows.setdefault(transaction.transactional_id, transaction_values(transaction))
         values.pop("version", None)
+    # The inserts need these locks. Taking them first, in order, keeps batches from deadlocking.
     await connection.execute(_LOCK_NEW, {"ids": list(rows)})
     created = await connection.execute(_CREATE, list(rows.values()))
     versions: dict[str, int] = dict(created.all())
+    # Because of `pop`, a second occurrence of an id gets None.
     return [versions.pop(transaction.transactional_id, None) for transaction in new]
 
 

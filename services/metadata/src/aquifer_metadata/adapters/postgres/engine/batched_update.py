@@ -35,8 +35,8 @@ def update_of_rows(
         condition: SQL that compares the rows `stored` and `given`. A row is replaced only if it
             holds.
         keep: The columns that are left unchanged.
-        counter: A column of the primary key that the update changes. It is not used to find the
-            row, and only `condition` compares it.
+        counter: A column of the primary key that the update changes, such as a version. Rows are
+            matched by the key's other columns, so only `condition` compares this one.
     """
     equals = '"{0}" = given."{0}"'.format
     key = [column.name for column in table.primary_key if column.name != counter]
@@ -69,6 +69,7 @@ class BatchedUpdate:
         self._batcher: RequestBatcher[str, bool] = RequestBatcher(
             self._execute,
             most_together=_MAX_BATCH_ROWS,
+            # A single row can cause these errors, so the batch is split to find that row.
             is_of_one=lambda error: isinstance(error, InvalidRequestError | DataError),
         )
 

@@ -127,20 +127,19 @@ async def changes_since(
     `Database.snapshot`.
     """
     current: str = await connection.scalar(_NOW)
-    # A cursor is "history/xmin:xmax:running", a hash of the database's identity and a snapshot.
+    # A cursor is "history/xmin:xmax:running". `history` is a hash of the database's identity, and
+    # the rest is a PostgreSQL snapshot. That snapshot did not see the transactions from `xmax` on,
+    # nor those in `running`, of which `xmin` is a lower bound.
     before, now = _CURSOR.fullmatch(cursor), _CURSOR.fullmatch(current)
     if before is None or now is None:
         return Changes(current, None)
-    (
-        (cursor_history, cursor_xmin, cursor_xmax, cursor_running_xids),
-        (current_history, _, current_xmax, _),
-    ) = (
-        before.groups(""),
-        now.groups(""),
-    )
+    cursor_history, cursor_xmin, cursor_xmax, cursor_running_xids = before.groups("")
+    current_history, _, current_xmax, _ = now.groups("")
     if cursor_history != current_history or int(cursor_xmax) > int(current_xmax):
         return Changes(current, None)
-    if await connection.scalar(_IS_VOID, {"oldest": int(cursor_xmin), "until": int(current_xmax)}):
+    unseen_xids = {"oldest": int(cursor_xmin), "until": int(current_xmax)}
+    may_lack_pruned_marks = await connection.scalar(_IS_VOID, unseen_xids)
+    if may_lack_pruned_marks:
         return Changes(current, None)
     values = {
         "subjects": list(map(str, subjects)),
@@ -164,9 +163,9 @@ class MarkPruner:
     async def prune(self) -> None:
         """Deletes the marks of the transactions that had ended by the previous call.
 
-        The first call deletes those of all transactions that have ended by now. A service that
-        keeps restarting therefore prunes too, at the cost of one full read for each holder of a
-        cursor.
+        The delay keeps recent cursors valid. The first call has no such delay, and deletes the
+        marks of all ended transactions, so that a service that keeps restarting still prunes. Each
+        holder of a cursor must then read everything once.
         """
         oldest_running_xid = await self._database.scalar(_OLDEST_RUNNING)
         values = {

@@ -57,10 +57,14 @@ class ChangeSignal:
         """Does no I/O."""
         self.is_listening = False
         self._database = database
-        self._sent_s = float("-inf")
+        self._sent_s = float("-inf")  # monotonic time of the last notification
+        # Key -> the events of this process's subscriptions to that key.
         self._waiting: dict[str, set[asyncio.Event]] = defaultdict(set)
+        # Callbacks that are told every signalled key.
         self._followers: list[Callable[[str], None]] = []
+        # The loop that polls for missed changes. It is woken when anything may have changed.
         self._poll: SupervisedLoop | None = None
+        # Keys that have changed here, and are yet to be sent to the other replicas.
         self._unsent: set[str] = set()
         self._sender = SupervisedLoop("change sender", self._send, interval_s=10.0)
         self._listener = SupervisedLoop(

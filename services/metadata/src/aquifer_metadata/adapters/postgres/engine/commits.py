@@ -79,8 +79,9 @@ class Commits:
     ) -> None:
         """Waits for an abandoned commit, and then releases its connection.
 
-        After the timeout it keeps waiting only while some commit waits for a standby. Otherwise it
-        closes the connection's socket, which does not cancel the commit.
+        The wait ends after the timeout, unless some commit is waiting for a standby. If the commit
+        is still running when the wait ends, the connection's socket is closed. That frees the
+        connection without sending PostgreSQL a cancel request.
         """
         async with release:
             try:

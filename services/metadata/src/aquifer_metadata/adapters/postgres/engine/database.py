@@ -212,20 +212,25 @@ class Database(AbstractAsyncContextManager["Database"]):
         )
         event.listen(self.engine.sync_engine, "checkout", self._refuse_former_server)
         ping_idle_connections(self.engine.sync_engine)
-        self._pool = pools.record_of(self.engine.sync_engine)
+        self._pool = pools.record_of(self.engine.sync_engine)  # the pool's metrics
+        # The tasks that return connections to the pool.
         self._returns = TaskOwner(on_failure=lambda _: None)  # the waiter, if any, gets the error
-        self._contended = asyncio.Semaphore(_CONTENDED_CONNECTIONS)
+        self._contended = asyncio.Semaphore(_CONTENDED_CONNECTIONS)  # slots of `write_contended`
         self._commits = Commits(self.connector, timeout_s=options.statement_timeout_ms / 1000 + 1)
-        self._detached = TaskOwner(on_failure=lambda _: None)
+        self._detached = TaskOwner(on_failure=lambda _: None)  # the tasks of `detach`
         self._seen = _Seen()
         self._guard: WorkGuard | None = None
         self._lifetime = _Lifetime()
+        # These run first and last for a new connection, to track it while it is being prepared.
         event.listen(self.engine.sync_engine, "connect", self._opening, insert=True)
         event.listen(self.engine.sync_engine, "connect", self._opened)
+        # Connections that stay checked out briefly, for the next statement.
         self._kept = KeptConnections(self._start_release)
         for name in ("connect", "invalidate"):
             event.listen(self.engine.sync_engine, name, self._distrust_connections)
-        # Both shares come from one pool, so that they notice a change of the server together.
+        # With reserved connections, `reserved` is a shallow copy of this object. Each of the two
+        # has a semaphore that limits it to its share of the connections. They use one pool, so
+        # that they notice a change of the server together.
         self._share: asyncio.Semaphore | None = None
         self.reserved: Database = self
         if options.reserved_connections:
@@ -351,10 +356,11 @@ class Database(AbstractAsyncContextManager["Database"]):
         return await self._run(work, commits=True)
 
     def detach[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Starts work in a task that may outlive its caller, who awaits it through `asyncio.shield`.
+        """Starts work in a task that may outlive its caller. Await it through `asyncio.shield`.
 
-        Under overload, work that ended with each caller's deadline would be repeated for ever. The
-        task's own deadline is six statement timeouts, and it also ends when the database is closed.
+        Under overload, work can take longer than its caller's deadline. If it were cancelled with
+        the caller, every retry would start it again, and it would never finish. The task has its
+        own deadline of six statement timeouts, and also ends when the database is closed.
         """
 
         async def bounded() -> T:
@@ -420,19 +426,26 @@ class Database(AbstractAsyncContextManager["Database"]):
     ) -> T:
         """Runs work once on a connection from the pool, commits it, and translates its errors.
 
-        `transaction` has the transaction's options; None means autocommit. `commits` marks
-        autocommit work that writes. Behind a pooler, all work runs in a transaction. Commits of
-        writes are shielded from cancellation.
+        There are four kinds of work:
+
+        - `read`: `transaction` is None, which means autocommit.
+        - `write_once`: the same, but the work writes, which `commits` says.
+        - `snapshot`: `transaction` is `_SNAPSHOT`.
+        - `write`: `transaction` is `_WRITE`.
+
+        Behind a pooler, the first two run in a transaction too. Commits of writes are shielded from
+        cancellation.
 
         Raises:
-            _RepeatableError: The attempt had no effect, and may be repeated. An outage after a
-                commit may have been sent is not repeatable, because the outcome is unknown.
+            _RepeatableError: The attempt had no effect, and may be repeated. Once a commit may have
+                been sent, an outage raises a final error instead, because the outcome is unknown.
         """
         may_have_committed = False
         try:
             async with AsyncExitStack() as stack:
                 with self._pool.wait():
                     await self._take_share(stack)
+                    # Lets `_release` tell whether a connection broke or was opened meanwhile.
                     pool_changes = self._seen.changes
                     connection = self._kept.take() or await self._connected()
                 stack.push_async_callback(self._release, connection, pool_changes)
@@ -446,11 +459,11 @@ class Database(AbstractAsyncContextManager["Database"]):
                         checked = self._unless_replaced(work, connection)
                         return await self._commits.run(checked, connection, stack)
                     result = await self._unless_replaced(work, connection)
-                    if commits or transaction is _WRITE:
+                    if commits or transaction is _WRITE:  # a write in a transaction
                         may_have_committed = True
                         await self._commits.run(connection.commit(), connection, stack)
                         await self._check_server(connection)
-                    elif pooled or transaction is not None:
+                    elif pooled or transaction is not None:  # a read in a transaction
                         may_have_committed = transaction is not None
                         await connection.commit()
                     return result
@@ -518,6 +531,7 @@ class Database(AbstractAsyncContextManager["Database"]):
         if self._share is None:
             return
         try:
+            # A timeout is set up only if the caller will have to wait.
             is_full = self._share.locked()
             async with asyncio.timeout(self.options.pool_wait_s) if is_full else nullcontext():
                 await self._share.acquire()
@@ -556,11 +570,16 @@ class Database(AbstractAsyncContextManager["Database"]):
         to the pool. It is not kept if any connection has broken or was opened since the count
         `changes_before`.
         """
-        # With reserved connections, callers wait on a semaphore and not in the pool, so a kept
-        # connection cannot block them.
-        may_keep = self._share is not None and not (self._lifetime.is_over or self._seen.is_pooled)
-        if not (may_keep and changes_before == self._seen.changes and self._kept.keep(connection)):
-            await shielded(self._start_release(connection))
+        may_keep = (
+            # Without shares, callers wait in the pool, where a kept connection would block them.
+            self._share is not None
+            and not self._lifetime.is_over
+            and not self._seen.is_pooled
+            and changes_before == self._seen.changes
+        )
+        if may_keep and self._kept.keep(connection):
+            return
+        await shielded(self._start_release(connection))
 
     def _start_release(self, connection: AsyncConnection) -> asyncio.Task[None]:
         return self._returns.start(_close(connection, self._lifetime))
@@ -614,16 +633,16 @@ class Database(AbstractAsyncContextManager["Database"]):
 async def _close(connection: AsyncConnection, lifetime: _Lifetime) -> None:
     """Returns a connection to the pool, or closes it if it must not be reused.
 
-    It is closed if the database or the driver's connection is closed, or if it was left in pipeline
-    mode, where its queries would seem to find no rows.
+    A connection is not reused if the `Database` is being closed, if the driver has closed the
+    connection, or if it was left in pipeline mode, where its queries would seem to find no rows.
     """
     assert connection.sync_connection is not None
     if not connection.invalidated:
         driver: Any = connection.sync_connection.connection.driver_connection
         if lifetime.is_over or driver.closed or driver.pgconn.pipeline_status != PipelineStatus.OFF:
             await connection.invalidate()
-    # An error of the rollback would replace the caller's cancellation, so that the cancelled work
-    # would be repeated.
+    # `close` rolls back any open transaction, which can fail. That error is ignored: it would hide
+    # the caller's cancellation, and the cancelled work would then be retried.
     with suppress(DBAPIError):
         await connection.close()
 
@@ -631,9 +650,9 @@ async def _close(connection: AsyncConnection, lifetime: _Lifetime) -> None:
 async def _make_transactional(connection: AsyncConnection, transaction: Mapping[str, Any]) -> None:
     """Takes a connection out of autocommit mode until it is returned to the pool.
 
-    This is not left to the engine, whose callers may be cancelled before they receive the
-    connection. If the switch is interrupted, the connection is discarded, because callers that rely
-    on autocommit would otherwise reuse it.
+    If the switch is interrupted, the connection is discarded, because callers that rely on
+    autocommit would otherwise reuse it. The engine could make the switch during checkout, but a
+    caller that is cancelled then never receives the connection, and so cannot discard it.
     """
     try:
         await connection.execution_options(**transaction)

@@ -112,10 +112,15 @@ def _parse(dsn: str) -> dict[str, Any]:
         cause = str(error).strip()
     with suppress(ArgumentError, psycopg.ProgrammingError, ValueError):
         return _parse_sqlalchemy(dsn)
-    # Only the name of an invalid query parameter is safe to quote, and only if no password can be
-    # in it. Before an `@`, what looks like a query is part of the password.
-    if not cause.startswith("invalid URI query parameter") or re.search(r"\?.*(@|password=)", dsn):
-        cause = re.sub(r'(?<= )"(?!=").*"', '"..."', cause, flags=re.DOTALL)  # may be the password
+    # libpq quotes parts of the DSN, which may include the password. Only the name of an invalid
+    # query parameter is safe to show, and only if the query cannot hold a password. A "?" before an
+    # "@" starts no real query, but is part of the password.
+    quotes_parameter_name = cause.startswith("invalid URI query parameter")
+    query_may_have_password = re.search(r"\?.*(@|password=)", dsn)
+    if not quotes_parameter_name or query_may_have_password:
+        # Hides everything from the first quoted text to the last quote. The quoted "=" in libpq's
+        # message 'missing "=" after "..."' stays.
+        cause = re.sub(r'(?<= )"(?!=").*"', '"..."', cause, flags=re.DOTALL)
     raise InvalidConfigurationError(
         f"the database DSN is invalid: {cause}; use postgresql://user:password@host:port/database with special"
         " characters percent-encoded, or host=... dbname=... user=...",
@@ -126,10 +131,13 @@ def _parse(dsn: str) -> dict[str, Any]:
 def _parse_libpq(dsn: str) -> dict[str, Any]:
     """Parses a DSN as libpq does, and raises `ValueError` for typical mistakes that libpq accepts."""
     parameters: dict[str, Any] = conninfo_to_dict(dsn)
+    # A valid port is a number or a list of them, such as "5432,5433".
     if not re.fullmatch(r" *\d* *(, *\d* *)*", parameters.get("port", "")):
         raise ValueError("the port is not a number")
+    # The host is "db:5432", or "rest@db" after an unescaped "@" in the password.
     if re.fullmatch(r"[\w.-]+:\d+|[^/@]+@.*", parameters.get("host", "")):
         raise ValueError("the host contains ':' or '@'")
+    # An unescaped "/" in the password makes libpq take "rest@db:5432/name" for the database name.
     if re.search(r"@[\w.-]+(/|:\d)", parameters.get("dbname", "")):
         raise ValueError("the password contains '/'")
     return parameters

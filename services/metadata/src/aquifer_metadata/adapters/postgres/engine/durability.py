@@ -141,8 +141,8 @@ class Durability:
     async def protects_commits(self) -> bool:
         """Returns whether every commit that returned before this call is known to survive.
 
-        With a proof, this checks in one statement, which concurrent callers share, that the proof
-        still holds. Any error of the database then gives False.
+        If there is a proof, the server is observed again to check that the proof still holds.
+        Concurrent callers share that statement. If the statement fails, the result is False.
         """
         if (proof := self._proof) is None:
             return self._is_stated
@@ -155,13 +155,16 @@ class Durability:
     async def poll(self) -> None:
         """Drops a proof that has ended, and tries to obtain one if a synchronous standby is configured.
 
-        A proof needs a commit between two observations with the same synchronous configuration,
-        which must have been loaded long enough ago to be in effect. Raises the errors of
+        To obtain a proof, it observes the server, makes a commit, and observes the server again.
+        If both observations show the same synchronous configuration, the commit has waited for a
+        standby. Each observation also drops a proof that has ended. Raises the errors of
         `Database`.
         """
         if self._is_stated:
             return
         before = await self._observations.answer(None)
+        # Commits wait for a standby only once the checkpointer has loaded the configuration too.
+        # So the configuration must be some seconds old, and the checkpointer must not be busy.
         is_settled = before.at - before.configured_at >= _SETTLED
         if self._proof is None and before.replication.is_synchronous and is_settled:
             async with self._database.deadline(statements=1):

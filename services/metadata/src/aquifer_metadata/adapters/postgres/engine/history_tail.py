@@ -88,10 +88,11 @@ class HistoryTail:
         found: list[Entry] = []
         for _ in range(_MAX_PAGES):
             if self._next_sequence is None:
-                break
+                break  # This is the first call, or the first after `forget`.
             entries = await self._entries(self._next_sequence)
             is_full = len(entries) == _PAGE
             if self._newest is not None:
+                # The query reads the newest known entry again, to detect a replaced database.
                 if self._newest not in entries:
                     break
                 entries.remove(self._newest)
@@ -99,15 +100,17 @@ class HistoryTail:
             found += entries
             if not is_full:
                 return found
+        # Start again a little before the end, so that the numbers of open transactions become gaps.
         self.forget()
         self._next_sequence = max(1, await self._database.scalar(_NEWEST) - _LOOK_BACK)
         self._advance(await self._entries(self._next_sequence), self._next_sequence)
         return None
 
     async def _entries(self, following: int) -> list[Entry]:
-        """Reads one page of entries: those in the gaps, and then those from the newest known one on.
+        """Reads one page of entries: first those in the gaps, and then the end of the history.
 
-        If no entry is known, the latter begin at the sequence number `following`.
+        The end is read from the newest known entry on, including that entry. If no entry is known,
+        it is read from the sequence number `following`.
         """
         first = following if self._newest is None else self._newest.sequence
         values = {
@@ -121,9 +124,11 @@ class HistoryTail:
         """Moves past new entries, and records the numbers that are still missing as gaps.
 
         `entries` are in ascending order. `following` is the first number after those that were read
-        before. Old gaps are given up, and so are the lowest ones if there are too many.
+        before. For example, with `following` 10, the entries 10, 13 and 14 leave the gap 11 to 12.
+        Gaps older than `_GAP_KEPT_S` are dropped, and only the highest `_MAX_GAPS` are kept.
         """
         now_s = time.monotonic()
+        # The ranges in which numbers may be missing: the known gaps, and the newly read range.
         open_ranges = [gap for gap in self._gaps if now_s - gap.since_s < _GAP_KEPT_S]
         if entries and entries[-1].sequence >= following:
             self._newest, self._next_sequence = entries[-1], entries[-1].sequence + 1

@@ -25,7 +25,7 @@ def ping_idle_connections(engine: Engine) -> None:
     opened since its last checkout. Connections usually break together, and a single-statement write
     cannot be repeated on another connection.
     """
-    changes = 0
+    changes = 0  # counts the connections that have broken or were opened
 
     def changed(*_: object) -> None:
         nonlocal changes
@@ -33,15 +33,18 @@ def ping_idle_connections(engine: Engine) -> None:
 
     def checkout(connection: DBAPIConnection, entry: ConnectionPoolEntry, proxy: Any) -> None:
         used_at_s = entry.info.get(_USED_AT)
-        is_suspect = entry.info.get(_CHANGES_SEEN) != changes
+        has_pool_changed = entry.info.get(_CHANGES_SEEN) != changes
         entry.info[_CHANGES_SEEN] = changes
         # A connection that was never checked in is new, and needs no test.
-        if used_at_s is None or not (is_suspect or time.monotonic() - used_at_s >= _TRUSTED_S):
+        if used_at_s is None:
+            return
+        is_doubtful = has_pool_changed or time.monotonic() - used_at_s >= _TRUSTED_S
+        if not is_doubtful:
             return
         try:
             engine.dialect.do_ping(connection)
         except engine.dialect.loaded_dbapi.Error as error:
-            raise DisconnectionError from error
+            raise DisconnectionError from error  # makes the pool replace the connection
 
     def checkin(connection: DBAPIConnection | None, entry: ConnectionPoolEntry) -> None:
         entry.info[_USED_AT] = time.monotonic()

@@ -84,7 +84,10 @@ class Connector:
         return connection
 
     async def _connect_to_any(self, parameters: dict[str, Any]) -> psycopg.AsyncConnection[Any]:
-        """Tries each address of the DSN's hosts until one is the primary; those that failed before last."""
+        """Tries each address of the DSN's hosts, and returns a connection to the first primary.
+
+        Addresses that have failed before are tried last.
+        """
         attempts: dict[object, dict[str, Any]] = {
             (attempt.get("host"), attempt.get("hostaddr"), attempt.get("port")): attempt
             for attempt in await conninfo_attempts_async(parameters)

@@ -97,6 +97,7 @@ def _layout_of(row_type: type[tuple[object, ...]]) -> _Layout:
     converted: list[_ConvertedField] = []
     for name, annotation in get_type_hints(row_type).items():
         start = len(columns)
+        # For a field of type `X | None`, these are X and NoneType.
         alternatives = get_args(annotation) if isinstance(annotation, UnionType) else (annotation,)
         if (layout := _layout_of_field(name, alternatives[0])) is None:
             columns.append(name)
@@ -105,7 +106,8 @@ def _layout_of(row_type: type[tuple[object, ...]]) -> _Layout:
             position = slice(start, len(columns))
             converted.append(_ConvertedField(position, layout.convert, NoneType in alternatives))
 
-    # Unlike the type's constructor, this does not count the values. `Query` has checked the columns.
+    # `make` builds the tuple without the constructor's check of the number of values, which is
+    # needless because `Query` has checked the columns.
     make = partial(tuple.__new__, row_type)
     # The last field comes first, so that replacing its columns does not move those of the others.
     converted.reverse()
@@ -114,9 +116,10 @@ def _layout_of(row_type: type[tuple[object, ...]]) -> _Layout:
         values = list(row)
         for position, convert_field, is_optional in converted:
             field_values = values[position]
-            values[position] = (
-                None if is_optional and field_values[0] is None else convert_field(field_values),
-            )
+            is_absent = is_optional and field_values[0] is None
+            field_value = None if is_absent else convert_field(field_values)
+            # `position` is a slice, so this replaces all the field's columns with one value.
+            values[position] = (field_value,)
         return make(values)
 
     return _Layout(tuple(columns), convert if converted else make)

@@ -92,17 +92,21 @@ def create_engine(
             settings = await _settings(connection, connector, defaults) | dict(overrides or {})
             # Brokers delete data on the strength of a commit, so `synchronous_commit` is at least
             # `on`. It is set even if unchanged, so that a configuration reload cannot lower it.
-            [(settings["synchronous_commit"],)] = await (
-                await connection.execute(_DURABLE_COMMIT, prepare=False)
-            ).fetchall()
-            statement = sql.SQL(f"SELECT {SERVER_RUN}, {IS_PRIMARY}, ") + sql.SQL(", ").join(
+            cursor = await connection.execute(_DURABLE_COMMIT, prepare=False)
+            [(commit_mode,)] = await cursor.fetchall()
+            settings["synchronous_commit"] = commit_mode
+            # The third argument of `set_config` limits a setting to the current transaction.
+            set_configs = sql.SQL(", ").join(
                 sql.SQL("set_config({}, {}, {})").format(name, str(value), pooled)
                 for name, value in settings.items()
             )
+            statement = sql.SQL(f"SELECT {SERVER_RUN}, {IS_PRIMARY}, ") + set_configs
             if pooled:
-                connection.prepare_threshold = None
+                connection.prepare_threshold = None  # turns prepared statements off
                 info[_SET_LOCAL] = statement.as_string(connection)
-            [(info[_SERVER_RUN], *_)] = await (await connection.execute(statement)).fetchall()
+            cursor = await connection.execute(statement)
+            [(server_run, *_)] = await cursor.fetchall()
+            info[_SERVER_RUN] = server_run
             info[_READ_ONLY_AT_START] = connection.info.parameter_status(_READ_ONLY)
             await connection.commit()
         except BaseException:
@@ -140,8 +144,8 @@ async def probe_from_server(connection: psycopg.AsyncConnection[Any]) -> None:
 async def detect_pooler(connection: psycopg.AsyncConnection[Any], pooling: Pooling) -> bool:
     """Returns whether to assume transaction pooling.
 
-    With `auto`, a pooler is recognized by announcing at login a process id that is not the
-    server's.
+    With `auto`, it compares the process id that was announced at login with the id of the server
+    process that runs a query. They differ behind a pooler, which announces an id of its own.
     """
     if pooling != "auto":
         return pooling == "transaction"
@@ -190,10 +194,11 @@ async def _settings(
     connector: Connector,
     defaults: Mapping[str, object],
 ) -> dict[str, object]:
-    """Returns the `defaults` that the DSN's `options` do not set.
+    """Returns the server settings to apply: the `defaults` that the DSN's `options` do not set.
 
-    If the options lead to a schema without Aquifer's tables, while the first release has left its
-    tables in another, the result also has a `search_path` that points to those.
+    The result can also have a `search_path`. Release 0.1.0 ignored the options, so its tables may
+    be in another schema than the options select. If the selected schema has no tables, the search
+    path is pointed at the schema that has them.
     """
     if not connection.info.options:
         return dict(defaults)
@@ -217,8 +222,8 @@ async def _first_release_schema(connector: Connector) -> str | None:
     try:
         connection = await connector.connect(options="")
     except psycopg.OperationalError as error:
-        # A proxy that routes by the options refuses a connection without them, so no such tables
-        # were made behind it.
+        # Some proxies route by the options, and refuse a connection without them. Release 0.1.0
+        # could not have connected through such a proxy, so it has left no tables.
         if "options" in str(error):
             return None
         raise

@@ -63,7 +63,7 @@ class WatchPoll:
         self._database = database
         self._signal = signal
         self._tail = HistoryTail(database)
-        self._watched: dict[str, _Watched] = {}
+        self._watched: dict[str, _Watched] = {}  # by the key from `partition_signal`
         self._is_failing = False
         self._loop = SupervisedLoop(
             "poll of watched partitions", self._poll_once, interval_s=poll_s, backoff_max_s=poll_s
@@ -116,7 +116,7 @@ class WatchPoll:
             return
         try:
             entries = await self._tail.read()
-            if entries is None:
+            if entries is None:  # The history cannot tell what has changed.
                 await self._compare_all()
         except BaseException:
             self._tail.forget()
@@ -127,7 +127,8 @@ class WatchPoll:
             # The signal's key has only the topic id and the partition, so any topic name will do.
             tip = TopicIdPartition(KafkaUuid(entry.topic_id.bytes), "-", entry.partition)
             watched = self._watched.get(partition_signal(tip))
-            # Notifications carry no version, so a notified change may wake its waiters once more.
+            # A notification may have woken the waiters for this change already. It carries no
+            # version and so cannot raise `watched.version`, so they may be woken a second time.
             if watched and entry.version > watched.version:
                 watched.version = entry.version
                 watched.wake()

@@ -124,28 +124,32 @@ class SqlJournalInspection:
         """
         ranges: defaultdict[LogKey, set[tuple[int, int]]] = defaultdict(set)
         async for key, entry, wal_epoch in self._recent_entries(topic_id):
+            # An entry needs its round's epoch, for the mirror. A batch also needs its WAL file.
             if entry[0] == Kind.BATCH:
                 ranges[key].add((_file_of(entry).epoch, wal_epoch))
-            elif entry[0] == Kind.MARKER:
+            elif entry[0] == Kind.MARKER:  # a transaction marker, which has no WAL file
                 ranges[key].add((wal_epoch, wal_epoch))
         with_chunks = set()
         for row in await self._database.rows(_RANGES, {"topic_id": topic_id and to_uuid(topic_id)}):
-            with_chunks.add(key := _key(row.topic_id, row.partition))
+            key = _key(row.topic_id, row.partition)
+            with_chunks.add(key)
             ranges[key].update(map(tuple, row.ranges))
         states = await self._database.fetch(
             _STATES,
             {
                 "topic_ids": [to_uuid(split_key(key)[0]) for key in ranges],
                 "partitions": [split_key(key)[1] for key in ranges],
-                "epochs": [min(epochs)[0] for epochs in ranges.values()],
+                # Each partition's oldest WAL epoch.
+                "epochs": [min(first for first, _ in epochs) for epochs in ranges.values()],
             },
         )
-        # A log that is gone and has only recent entries is left out: no checkpoint will save them.
-        return [
-            _pins(row, ranges[key])
-            for row in states
-            if (key := _key(row.topic_id, row.partition)) in with_chunks or row.has_log
-        ]
+        pins: list[EpochPins] = []
+        for state in states:
+            key = _key(state.topic_id, state.partition)
+            # Recent entries of a deleted log pin nothing, because no checkpoint will save them.
+            if key in with_chunks or state.has_log:
+                pins.append(_pins(state, ranges[key]))
+        return pins
 
     async def files(self, topic_id: KafkaUuid) -> AsyncIterator[tuple[int, Collection[WalFileId]]]:
         """Yields pairs of a partition number and WAL files that the partition still needs.
@@ -153,16 +157,17 @@ class SqlJournalInspection:
         A file is needed if it has a batch at or above both the log start and the released offset. A
         partition is yielded once for each of its chunks, and once for its recent entries.
         """
+        # Partition -> WAL file -> the last offset that the file holds, from the recent entries.
         recent_last_offsets: defaultdict[int, dict[WalFileId, int]] = defaultdict(dict)
+        # Partition -> the first offset that still needs its WAL file.
         needed_from: defaultdict[int, int] = defaultdict(int)
         async for key, entry, _ in self._recent_entries(topic_id):
+            _topic_id, number = split_key(key)
             if entry[0] == Kind.BATCH:
-                recent_last_offsets[split_key(key)[1]][_file_of(entry)] = _last_offset_of(entry)
+                recent_last_offsets[number][_file_of(entry)] = _last_offset_of(entry)
             elif entry[0] == Kind.BOUNDS:
                 bounds = Bounds.decode(entry)
-                needed_from[split_key(key)[1]] = max(
-                    bounds.log_start_offset, bounds.released_offset
-                )
+                needed_from[number] = max(bounds.log_start_offset, bounds.released_offset)
         topic = {"topic_id": to_uuid(topic_id)}
         for row in await self._database.rows(_NEEDED_FROM, topic):
             needed_from[row.partition] = max(needed_from[row.partition], row.offset)
@@ -219,7 +224,8 @@ class SqlJournalInspection:
 def _pins(row: _LogStateRow, ranges: Collection[tuple[int, int]]) -> EpochPins:
     """Describes a partition's need for these ranges of WAL epochs, with the reason for it.
 
-    If its shard has no owner, that replaces the reasons that would normally pass with time.
+    GRACE_PERIOD and NOT_RELEASED normally end by themselves, but not while the partition's shard
+    has no owner. The reason is then NO_COORDINATOR.
     """
     reason = pin_reason(row.state)
     if row.has_owner is False and reason in (PinReason.GRACE_PERIOD, PinReason.NOT_RELEASED):

@@ -89,14 +89,16 @@ async def start_logs(
 
     Call it in the transaction that creates the partitions.
 
-    A log that exists stays as it is, and its partition is moved to the log's shard. A new log
-    continues after the partition's remote segments and deleted records. Its shard is the one at the
-    same position in `shards`, or by default that of its partition.
+    A new log continues after the partition's remote segments and deleted records. The log of
+    `partitions[i]` goes to `shards[i]`, or by default to the shard in the partition's row. If a log
+    exists already, it stays as it is, and the partition's row gets the log's shard. Missing shards
+    are created.
     """
     if not partitions:
         return
     await connection.execute(_START, _columns(partitions) | {"shards": list(shards)})
-    await start_shards(connection, await show_shards(connection, partitions))
+    highest_shard = await show_shards(connection, partitions)
+    await start_shards(connection, highest_shard)
 
 
 async def show_shards(

@@ -62,8 +62,8 @@ WHERE {_OF_LOG} AND shard = %(shard)s {f"AND NOT {_IS_STUB}" if only_void else "
 def add_parts(changes: str) -> str:
     """Returns a statement that stores one change for each of some logs as a new part.
 
-    `changes` is SQL for a relation named `n` with each log's key and its change in `producers`. A
-    log that still has its own snapshot gets that as its first part.
+    `changes` is SQL for a relation named `n` with each log's key and its change in `producers`. If
+    a log's row still has a whole snapshot and not a stub, that snapshot is stored too, as part 0.
     """
     return f"""
 INSERT INTO coordinated_producers (topic_id, partition, sequence, snapshot)

@@ -105,6 +105,7 @@ class LogRelease:
             await release_logs(self._database)
         else:
             deleted = await self._database.rows(_DELETED_SINCE, {"since_ms": run.since_ms})
+            # Topics that were paused at the last run and are not paused any more count too.
             if topic_ids := {row.topic_id for row in deleted} | (self._paused - paused):
                 await release_logs(self._database, topic_ids)
         self._paused = paused
@@ -145,8 +146,8 @@ async def keep_leader_epochs(connection: AsyncConnection, topic_ids: Collection[
 
     Call it after marking the topics for deletion, and before their rows are deleted.
 
-    A restored topic continues above the saved epochs. It must, because the journal ignores a leader
-    whose epoch is below the highest that the journal has recorded, and it is possible that no
-    manager has heard of that highest epoch.
+    The journal ignores a leader whose epoch is below the highest that it has recorded, so a
+    restored topic must continue above that epoch. Without this call, `remote_log_partition` would
+    lack that epoch if no manager has heard of it.
     """
     await connection.execute(_KEEP_LEADER_EPOCHS, {"topic_ids": list(topic_ids)})

@@ -45,10 +45,11 @@ class ShardChooser:
 
         `present` has the shards of the topic's existing partitions.
         """
-        shards = wanted_shards(self.totals.total() + count, self.coordinators, self.loads.values())
+        partition_count = self.totals.total() + count
+        shard_count = wanted_shards(partition_count, self.coordinators, self.loads.values())
         chosen = placed(
             count,
-            shards,
+            shard_count,
             present=present,
             totals=self.totals,
             loads=self.loads,

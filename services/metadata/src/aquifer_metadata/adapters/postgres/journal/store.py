@@ -403,15 +403,20 @@ class SqlJournalStore:
     ) -> Shards:
         """Renews a coordinator's leases, gives it the ownerless shards that it wants, and returns all shards.
 
-        A coordinator with an `impediment` gets no lease while another running coordinator has no
-        impediment. Without `shards`, the coordinator asks for the journal's only shard.
+        Args:
+            owner: Identifies the coordinator's process.
+            problem: Why it cannot serve its shard. Used only without `shards`.
+            impediment: Why it should not own a shard. It then gets no lease while another running
+                coordinator has no impediment.
+            shards: The shards that it wants, and its reports on those that it owns. With None, it
+                asks for the journal's only shard.
 
         Raises:
             InvalidConfigurationError: `shards` is None, but the journal has several shards.
         """
         if shards is None and len((await self._reserved.read(describe_shards)).shards) > 1:
-            # Such a coordinator would know neither rule J8 nor the part of J4 that spans shards
-            # (docs/internals/coordinator.md).
+            # A coordinator that names no shards does not follow the rules that keep several shards
+            # safe: J8 and a part of J4 in docs/internals/coordinator.md.
             raise InvalidConfigurationError(
                 f"the coordinator at {address} has not said which shards it wants, although the "
                 "journal has several; set `shards` in its claim"
@@ -461,8 +466,10 @@ class SqlJournalStore:
         append_with_position = partial(
             positions.advance, self._reserved, _APPEND_WITH_POSITION, values
         )
+        # First try to commit the round and a new position together, which saves a commit.
         if self._detector and await self._detector.try_covered_change(append_with_position):
             return
+        # Otherwise append the round alone, and then wait for a position that includes it.
         mark_before_append = self._reserved.mark
         if not await self._reserved.write_once(lambda connection: _APPEND.rows(connection, values)):
             # Nothing was appended. That is a success if an earlier attempt stored the round.
@@ -484,22 +491,29 @@ class SqlJournalStore:
                 marked as outdated first.
         """
         generation = generation_of(sequence)
-        # A missing shard is a loss only if it had a round (a generation's start is not one), and
-        # only if the first shard is not in a later generation: a rebuild may leave out a shard.
+        # If the whole shard is missing, that is a loss only if the first shard's head is below
+        # `missing_below`. This excludes two harmless cases:
+        # - `sequence` is only the start of a generation, so the shard never had a round.
+        # - The first shard is in a later generation, whose rebuild may have left this shard out.
         is_round = sequence > start_of(generation).sequence
         missing_below = start_of(generation + 1).sequence if is_round else 0
         values = {"shard": shard, "sequence": sequence, "missing_below": missing_below}
 
         async def work(connection: AsyncConnection) -> int | None:
+            """Marks the database as outdated and returns the shard's head; None if not behind."""
             changes = await change_log.begin(connection)
             stored_head: int | None = await connection.scalar(_IS_BEHIND, values)
             if stored_head is not None:
                 await positions.mark_outdated(changes, await load_state(connection))
             return stored_head
 
-        # Marking is a write, so it fails on a PostgreSQL standby that merely lags.
-        is_behind = await self._database.rows(_IS_BEHIND, values)
-        if is_behind and (stored_head := await self._database.write(work)) is not None:
+        seems_behind = await self._database.rows(_IS_BEHIND, values)
+        if not seems_behind:
+            return
+        # Check again in a write, under the cluster's lock. A PostgreSQL standby that merely lags
+        # refuses the write, and so is not marked as outdated.
+        stored_head = await self._database.write(work)
+        if stored_head is not None:
             raise RemoteStorageUnavailableError(
                 f"the database is out of date: the journal of shard {shard} ends at round {stored_head},"
                 f" but it had round {sequence}; {REBUILD_REMEDY}",
@@ -584,23 +598,28 @@ class SqlJournalStore:
             ).one_or_none()
             if shard_row is None:
                 raise _lease_lost_error(lease)
-            if shard_row.checkpoint_sequence < checkpoint.sequence:
-                for chunks in _in_statements(checkpoint.chunks):
-                    values = shard | _key_columns([chunk.key for chunk in chunks])
-                    values |= _columns(chunks, Chunk._fields[1:])  # All fields but the key.
-                    await _SAVE_CHUNKS.rows(connection, values)
-                for logs in _in_statements(checkpoint.logs):
-                    values = shard | _log_columns(logs)
-                    await _SAVE_LOGS.rows(connection, values)
-                    await _DROP_PARTS.rows(connection, values)
-                for logs in _in_statements(checkpoint.amended, max_rows=_AMENDED_PER_STATEMENT):
-                    await _save_amended_logs(
-                        connection, shard | {"sequence": checkpoint.sequence}, logs
-                    )
-                trim_limits = {"sequence": checkpoint.sequence, "floor": checkpoint.floor}
-                await connection.execute(_TRIM, shard | trim_limits)
-                if not (await connection.execute(record_checkpoint)).rowcount:
-                    raise _lease_lost_error(lease)
+            if shard_row.checkpoint_sequence >= checkpoint.sequence:
+                return
+            for chunks in _in_statements(checkpoint.chunks):
+                values = shard | _key_columns([chunk.key for chunk in chunks])
+                values |= _columns(chunks, Chunk._fields[1:])  # All fields but the key.
+                await _SAVE_CHUNKS.rows(connection, values)
+            # These logs come with a whole producer snapshot, which replaces the stored parts.
+            for logs in _in_statements(checkpoint.logs):
+                values = shard | _log_columns(logs)
+                await _SAVE_LOGS.rows(connection, values)
+                await _DROP_PARTS.rows(connection, values)
+            # Amended logs come with only the producers that have changed.
+            for logs in _in_statements(checkpoint.amended, max_rows=_AMENDED_PER_STATEMENT):
+                await _save_amended_logs(
+                    connection, shard | {"sequence": checkpoint.sequence}, logs
+                )
+            # Delete the checkpointed rounds whose WAL files can get no more commits.
+            trim_limits = {"sequence": checkpoint.sequence, "floor": checkpoint.floor}
+            await connection.execute(_TRIM, shard | trim_limits)
+            # The update checks the lease again, because it may have ended meanwhile.
+            if not (await connection.execute(record_checkpoint)).rowcount:
+                raise _lease_lost_error(lease)
 
         async with self._checkpoint_slots:
             await self._database.write(work)
@@ -608,7 +627,11 @@ class SqlJournalStore:
     async def epoch_use(self, shard: int | None = None) -> EpochUse | None:
         """Returns which WAL epochs are still needed, or None while no WAL file may be deleted.
 
-        With `shard`, the chunks of other shards are left out, so that answer allows no deletion.
+        The needed epochs are those above the lowest floor of any shard, those that chunks refer to,
+        and those that a repeat of an unconfirmed rebuild may need.
+
+        With `shard`, only that shard's chunks count. Such an answer must not be used to delete
+        files, because other shards may need them.
         """
         chunk = coordinated_chunk.c
 

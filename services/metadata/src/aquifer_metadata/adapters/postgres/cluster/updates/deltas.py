@@ -57,7 +57,7 @@ async def load_delta(
     logged = (
         await connection.execute(select(cluster_change).where(cluster_change.c.version > after))
     ).all()
-    if len(logged) != head.version - after:
+    if len(logged) != head.version - after:  # Each version has one row, so some were pruned.
         return None
     broker_ids = {broker_id for row in logged for broker_id in row.broker_ids}
     brokers = (
@@ -66,22 +66,14 @@ async def load_delta(
     removed = sorted(broker_ids - {present.broker_id for present in brokers})
     if removed and not accepts_partial:
         return None
-    whole_topic_ids: set[uuid.UUID] = set()
-    partitions_by_topic: defaultdict[uuid.UUID, set[int]] = defaultdict(set)
-    slices = TimeSlices()
-    for row in logged:
-        # A change of whole topics logs no partitions.
-        logged_partitions = (row.partitions or {}) if accepts_partial else {}
-        for topic_id in row.topic_ids:
-            if topic_id.hex in logged_partitions:
-                partitions_by_topic[topic_id].update(logged_partitions[topic_id.hex])
-            else:
-                whole_topic_ids.add(topic_id)
-        await slices.pause()
+    whole_topic_ids, partitions_by_topic = await _changed_topics(
+        logged, accepts_partial=accepts_partial
+    )
     deleted = {topic_id for row in logged for topic_id in row.deleted_topic_ids}
     changed = whole_topic_ids | partitions_by_topic.keys() | deleted
-    # The topics that changed as a whole, and any other changed topic that is hidden in the trash.
+    # Sent whole: the topics that changed as a whole, and any changed topic that is in the trash.
     topics = await load_hosted_topics(connection, whole_topic_ids, changed) if changed else ()
+    # Of the other topics, only the changed partitions are sent.
     partial_topic_ids = (
         partitions_by_topic.keys() - whole_topic_ids - {to_uuid(each.topic_id) for each in topics}
     )
@@ -89,6 +81,7 @@ async def load_delta(
         connection,
         {topic_id: partitions_by_topic[topic_id] for topic_id in sorted(partial_topic_ids)},
     )
+    # A resource whose row was deleted is sent with empty configs.
     configs: dict[str, dict[str, str]] = {name: {} for row in logged for name in row.broker_configs}
     if configs:
         query = select(broker_config).where(broker_config.c.name.in_(configs))
@@ -103,3 +96,26 @@ async def load_delta(
         changed_partitions={from_uuid(key): tuple(states) for key, states in partitions.items()},
         broker_configs=configs,
     ).with_hosted(topics)
+
+
+async def _changed_topics(
+    logged: Sequence[Any], *, accepts_partial: bool
+) -> tuple[set[uuid.UUID], dict[uuid.UUID, set[int]]]:
+    """Collects the changed topics from rows of `cluster_change`.
+
+    Returns the ids of the topics that changed as a whole, and topic id -> the numbers of single
+    partitions that changed. Without `accepts_partial`, every topic counts as changed as a whole.
+    """
+    whole_topic_ids: set[uuid.UUID] = set()
+    partitions_by_topic: defaultdict[uuid.UUID, set[int]] = defaultdict(set)
+    slices = TimeSlices()
+    for row in logged:
+        # A change of whole topics logs no partitions.
+        logged_partitions = (row.partitions or {}) if accepts_partial else {}
+        for topic_id in row.topic_ids:
+            if topic_id.hex in logged_partitions:
+                partitions_by_topic[topic_id].update(logged_partitions[topic_id.hex])
+            else:
+                whole_topic_ids.add(topic_id)
+        await slices.pause()
+    return whole_topic_ids, partitions_by_topic

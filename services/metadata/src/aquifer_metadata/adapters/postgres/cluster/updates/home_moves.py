@@ -106,10 +106,14 @@ async def move_homes(
     registered: Collection[int] = (),
     brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> None:
-    """Spreads the coordinated partitions over the brokers that can serve now, in steps.
+    """Spreads the coordinated partitions over the brokers that can serve now, and stores the moves.
+
+    It first balances all homes in memory. It then finds the partitions that change, and writes the
+    plain ones in bulk and the unusual ones whole.
 
     Args:
-        registered: Brokers that have just registered. Their partitions get a new leader epoch even if they stay.
+        registered: Brokers that have just registered. Their partitions get a new leader epoch even
+            if they keep their home.
         brokers_before: The brokers before this transaction, if it changed them.
     """
     connection = changes.connection
@@ -119,7 +123,8 @@ async def move_homes(
     routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
     unusual = (state for stored in topics for state in stored.unusual.values())
     rehoming = homes.Rehoming(homes.candidates(brokers), unusual, registered=registered)
-    balanced, slices = [list(stored.homes) for stored in topics], TransactionSlices(connection)
+    balanced = [list(stored.homes) for stored in topics]  # for each topic, its partitions' homes
+    slices = TransactionSlices(connection)
     for _ in rehoming.balance(balanced):  # changes `balanced` in place, and yields between steps
         await slices.pause()
     plain_moves: list[tuple[uuid.UUID, int, int]] = []
@@ -135,18 +140,24 @@ async def move_homes(
                 or new_home in registered
                 or routing.reroutes(stored.name, number, new_home)
             ):
-                # A move raises the leader epoch, even if the home stays the same.
+                # The leader epoch must rise if the home changes, if the home is a new process, or
+                # if the clients in some zone are sent to another broker. A move raises it.
                 plain_moves.append((stored.topic_id, number, new_home))
             await slices.pause()
-    for first in range(0, len(plain_moves), _MOVES_PER_STEP):
-        topic_ids, numbers, targets = zip(
-            *plain_moves[first : first + _MOVES_PER_STEP], strict=True
-        )
-        values = {"topic_ids": list(topic_ids), "numbers": list(numbers), "homes": list(targets)}
-        await _MOVE.rows(connection, values)
-        changes.note_partitions(zip(topic_ids, numbers, strict=True))
+    await _store_plain_moves(changes, plain_moves)
     await update_partitions(connection, unusual_changes.items())
     changes.note_partitions(unusual_changes)
+
+
+async def _store_plain_moves(
+    changes: ClusterTransaction, moves: Sequence[tuple[uuid.UUID, int, int]]
+) -> None:
+    """Moves plain partitions, each given as its topic id, its number and its new home."""
+    for first in range(0, len(moves), _MOVES_PER_STEP):
+        topic_ids, numbers, targets = zip(*moves[first : first + _MOVES_PER_STEP], strict=True)
+        values = {"topic_ids": list(topic_ids), "numbers": list(numbers), "homes": list(targets)}
+        await _MOVE.rows(changes.connection, values)
+        changes.note_partitions(zip(topic_ids, numbers, strict=True))
 
 
 async def _load_homes(connection: AsyncConnection) -> list[_Topic]:

@@ -99,15 +99,17 @@ class MembershipChanges:
             changes = await change_log.begin(connection)
             results: list[Any] = []
             for change in group:
-                change.has_lock = True
+                change.has_lock = True  # From here on, `run` does not cancel the change.
             before, first_version = await load_brokers(connection), changes.version
             for change in group:
                 if results:  # each change after the first begins a new cluster version
                     await changes.finish()
                     changes = await change_log.begin(connection)
                 results.append(await change.work(changes))
-            if may_move_partitions(before, after := await load_brokers(connection)):
-                # A broker's epoch is the cluster version of its registration.
+            after = await load_brokers(connection)
+            if may_move_partitions(before, after):
+                # A broker's epoch is the cluster version of its registration, so these brokers
+                # have registered in this group.
                 registered = {
                     broker.broker_id for broker in after if broker.broker_epoch > first_version
                 }
@@ -129,15 +131,14 @@ def may_move_partitions(before: Sequence[BrokerInfo], after: Sequence[BrokerInfo
     Changes of `_INFORMATIONAL_FEATURES`, such as which peers a broker cannot reach or what it
     offers, do not count. They must not wait for a pass over all partitions.
     """
-    # `with_feature_values` without values removes the features with that prefix.
-    old, new = (
-        [
-            reduce(BrokerInfo.with_feature_values, _INFORMATIONAL_FEATURES, broker)
-            for broker in brokers
-        ]
-        for brokers in (before, after)
-    )
+    old = [_without_informational_features(broker) for broker in before]
+    new = [_without_informational_features(broker) for broker in after]
     return old != new
+
+
+def _without_informational_features(broker: BrokerInfo) -> BrokerInfo:
+    # `with_feature_values` without values removes the features with that prefix.
+    return reduce(BrokerInfo.with_feature_values, _INFORMATIONAL_FEATURES, broker)
 
 
 def _may_be_caused_by_one_change(error: Exception) -> bool:

@@ -113,6 +113,7 @@ class TopicImage:
 
     def __init__(self) -> None:
         self._origin = self._digest = ""
+        # The last result of `load`: visible topics sorted by name, and hidden ones sorted by id.
         self._sorted = ClusterUpdate(version=0)
         self._topics: dict[uuid.UUID, TopicInfo] = {}
         self._stamps: dict[uuid.UUID, _Stamp] = {}
@@ -130,11 +131,13 @@ class TopicImage:
             self._topics, self._stamps = {}, {}
         # The digest stays empty until the end, so that an interrupted call is not taken as complete.
         self._origin, self._digest = origin, ""
-        visible, hidden = [await self._list(connection, *listing) for listing in _LISTINGS]
-        for topic_id in self._topics.keys() - {*visible, *hidden}:
+        # `_list` also reloads the changed topics into `_topics`.
+        visible_ids, hidden_ids = [await self._list(connection, *listing) for listing in _LISTINGS]
+        present_ids = visible_ids + hidden_ids
+        for topic_id in self._topics.keys() - set(present_ids):
             del self._topics[topic_id], self._stamps[topic_id]
-        find = self._topics.__getitem__
-        self._sorted = self._sorted.with_hosted([*map(find, visible), *map(find, hidden)])
+        present_topics = [self._topics[topic_id] for topic_id in present_ids]
+        self._sorted = self._sorted.with_hosted(present_topics)
         self._digest = digest
         return self._sorted
 
@@ -158,8 +161,9 @@ class TopicImage:
     ) -> None:
         """Reloads the changed parts of the topics whose new `stamps` differ from the remembered ones.
 
-        A topic's configs and gaps are read only if their writers have changed, and so is each
-        partition.
+        A stamp's `own` part covers the topic's configs and gaps, which are read only if that part
+        has changed. A partition is read only if its writer has changed. If the topic has gained or
+        lost partitions, all its partitions are read.
         """
         old_stamps = {topic_id: self._stamps.get(topic_id, _UNKNOWN) for topic_id in stamps}
         rewritten = [
@@ -179,14 +183,10 @@ class TopicImage:
         slices = TimeSlices()
         for topic_id, stamp in stamps.items():
             cached = self._topics.get(topic_id)
-            kept_partitions = (
-                cached.partitions
-                if cached and stamp.numbers == old_stamps[topic_id].numbers
-                else ()
-            )
-            updated = replace(
-                reloaded_topics.get(topic_id) or self._topics[topic_id], partitions=kept_partitions
-            )
+            has_same_partitions = stamp.numbers == old_stamps[topic_id].numbers
+            kept_partitions = cached.partitions if cached and has_same_partitions else ()
+            latest = reloaded_topics.get(topic_id) or self._topics[topic_id]
+            updated = replace(latest, partitions=kept_partitions)
             self._topics[topic_id] = updated.with_partitions(reloaded_partitions.get(topic_id, ()))
             self._stamps[topic_id] = stamp
             await slices.pause()
