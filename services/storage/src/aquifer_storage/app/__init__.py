@@ -133,8 +133,13 @@ async def serve(settings: StorageSettings) -> None:
 async def running_server(
     settings: StorageSettings, *, open_store: Callable[[], Store] | None = None
 ) -> AsyncIterator[GrpcServer]:
-    """Starts the whole service and yields its server. `open_store` replaces the configured store."""
+    """Starts the whole service and yields its server. `open_store` replaces the configured store.
+
+    `backend` is the store's client. `objects` is the same store, which refuses changes if the
+    service is read-only. The parts that need a metadata service are None if none is configured.
+    """
     async with AsyncExitStack() as stack:
+        # The store, and the limits on its use.
         backend = open_store() if open_store else object_store(settings)
         objects = (
             ReadOnlyObjectStore(backend, settings.key_prefix) if settings.read_only else backend
@@ -146,11 +151,14 @@ async def running_server(
         probes: dict[str, Probe] = {OBJECT_STORE: store_probe, **await _key_ring_probe(ring)}
         limits = await work_limits(settings, stack)
         connections, hedge_ratio = _request_settings(settings)
+        # Deletions leave a quarter of the connections to copies and reads.
         max_deletions = max(1, connections * 3 // 4)
         deleter = BulkDeleter(objects, limits, max_requests=max_deletions)
         deleting = DeletingStore(
             objects, limits, deleter, SystemClock(), max_requests=max_deletions
         )
+
+        # The metadata service, and the two guards.
         cluster = ClusterIdentity(zone=settings.zone)
         metadata_service = await metadata_channel(settings, stack, cluster)
         metadata = (
@@ -159,10 +167,8 @@ async def running_server(
             else GrpcMetadataView(metadata_service, deleting.gather_s)
         )
         clusters = StoredClusters(objects, settings.key_prefix)
-        owner_records, keys = (
-            OwnerRecords(objects, settings.key_prefix),
-            ObjectKeys(settings.key_prefix),
-        )
+        owner_records = OwnerRecords(objects, settings.key_prefix)
+        keys = ObjectKeys(settings.key_prefix)
         identity = (
             None
             if metadata is None
@@ -174,6 +180,8 @@ async def running_server(
         )
         guards = {"store identity": identity, "safeguards": safeguards}
         probes |= {name: guard.probe for name, guard in guards.items() if guard}
+
+        # The storage of segments.
         purge = TrashPurge(deleting, backend, keys, SystemClock())
         storage = RemoteStorage(
             objects,
@@ -195,6 +203,8 @@ async def running_server(
         stack.push_async_callback(storage.close)
         stack.push_async_callback(deleter.close)
         await _guard_store(settings, stack, storage, metadata)
+
+        # The server, and its RPCs for segments.
         server = GrpcServer(
             settings.grpc,
             name="storage",
@@ -249,6 +259,8 @@ async def running_server(
                 ),
             ),
         )
+
+        # The RPCs for recovery, secrets, WAL files, the journal's mirror and the trash.
         kept_starts = KeptStartCopies(
             objects,
             settings.key_prefix,
@@ -301,20 +313,23 @@ async def running_server(
             kept_starts.save,
         )
         await _serve_trash(settings, stack, server, trash_work, metadata_service)
+
+        # The background loops that change the store.
         if not settings.read_only:
             require_identity = storage.require_identity
+            manifest_loops = (
+                AwaitedManifestWriter(
+                    metadata_service,
+                    manifests,
+                    mirrors,
+                    require_identity,
+                    partial(server.has_failed, OBJECT_STORE),
+                ).loops
+                if metadata_service
+                else ()
+            )
             for loop in (
-                *(
-                    AwaitedManifestWriter(
-                        metadata_service,
-                        manifests,
-                        mirrors,
-                        require_identity,
-                        partial(server.has_failed, OBJECT_STORE),
-                    ).loops
-                    if metadata_service
-                    else ()
-                ),
+                *manifest_loops,
                 trash_purging(purge, require_identity),
                 kept_start_copying(kept_starts),
                 upload_sweeping(settings, backend, require_identity),
@@ -437,8 +452,8 @@ def object_store(settings: StorageSettings) -> Store:
     if settings.backend is Backend.FILESYSTEM:
         return FilesystemObjectStore(settings.filesystem.root)
     options = s3_options(settings.s3, settings.key_prefix)
-    # A read-only service must not mark the bucket as having split keys, which even the read of a
-    # long key would do.
+    # The S3 client may split overlong keys, and then writes a record of that to the bucket. Even a
+    # read of a long key can cause that write, which a read-only service must not make.
     return S3ObjectStore(replace(options, marks_split_keys=not settings.read_only))
 
 
@@ -447,7 +462,8 @@ def _bulk_store(settings: StorageSettings) -> Store:
 
     It has more connections, does not hedge (duplicate) slow requests, and is only for reading.
     """
-    connections = _request_settings(settings)[0] * _BULK_CONNECTIONS_FACTOR
+    usual_connections, _ = _request_settings(settings)
+    connections = usual_connections * _BULK_CONNECTIONS_FACTOR
     if settings.backend is Backend.S3:
         options = s3_options(settings.s3, settings.key_prefix)
         return S3BulkReader(
@@ -455,7 +471,9 @@ def _bulk_store(settings: StorageSettings) -> Store:
         )
     changes = {}
     if settings.backend is not Backend.FILESYSTEM:
-        group = getattr(settings, name := str(settings.backend))
+        # The backend's name, "gcs" or "azure", is also the name of its group of settings.
+        name = str(settings.backend)
+        group = getattr(settings, name)
         changes[name] = group.model_copy(update={"connections": connections, "hedge_ratio": 0})
     return object_store(settings.model_copy(update=changes))
 
@@ -500,7 +518,11 @@ def store_location(settings: StorageSettings) -> str:
 
 
 def store_address(settings: StorageSettings) -> str:
-    """Returns a string that distinguishes stores with the same `store_location`. It holds no credentials."""
+    """Returns a string that tells apart two stores with the same bucket name and key prefix.
+
+    The string is the store's endpoint or account, or the inode of a directory. It holds no
+    credentials.
+    """
     if settings.backend is Backend.FILESYSTEM:
         # The inode reveals another volume at the same path. Unlike the device number, it survives a restart.
         root = settings.filesystem.root
@@ -540,7 +562,8 @@ async def metadata_channel(
 async def _learn_cluster(metadata_service: Channel, store_identity: StoreIdentity) -> None:
     """Asks the metadata service for the cluster's identity, and checks the store against it.
 
-    A database that was just replaced is thus compared with the store before a caller is served.
+    The server runs this before it serves a caller. So if the database was just replaced, a
+    mismatch with the store is found first.
     """
     await refresh_identity(metadata_service)
     if store_identity.owner is not None:
@@ -611,9 +634,14 @@ def disk_cache(settings: StorageSettings) -> DiskCache | None:
 
 
 def s3_options(settings: S3Settings, key_prefix: str = "") -> S3Options:
-    """Converts the settings to the adapter's options."""
-    given, provider = settings.model_fields_set, settings.credentials_provider
-    has_keys = provider == "static" or bool(given & {"access_key", "secret_key"})
+    """Converts the settings to the adapter's options.
+
+    The adapter must know what the operator has set, so two defaults are not passed on. The default
+    region becomes None. The default access keys become empty, unless the provider is "static".
+    """
+    given = settings.model_fields_set
+    keys_are_given = bool(given & {"access_key", "secret_key"})
+    has_keys = settings.credentials_provider == "static" or keys_are_given
     converted: dict[str, Any] = {
         "region": settings.region if "region" in given else None,
         "ca_file": settings.ca_file and str(settings.ca_file),

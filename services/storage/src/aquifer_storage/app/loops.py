@@ -42,8 +42,9 @@ def safeguard_checking(
 ) -> SupervisedLoop:
     """Returns the loop that keeps the safeguards, such as encryption, in step with the store.
 
-    It notices the safeguards that other instances of the service have recorded. It also records
-    those of this instance before the first write needs them.
+    The store has a record of the safeguards that every writer must have. Each run rereads that
+    record, to which other instances of the service may have added. `require_identity` then adds
+    this instance's safeguards to the record, so that the first write need not do so.
     """
 
     async def check() -> None:
@@ -88,8 +89,8 @@ def metadata_loops(
             await identity.require_store()
             await owner.refresh()
 
-        # A recovery writes a challenge to the bucket to see whether the owner is alive. A longer
-        # backoff could miss it.
+        # A recovery writes a challenge to the bucket to see whether the owner is alive, and this
+        # loop answers it. The backoff is short, so that the loop does not miss a challenge.
         retry_s = min(1.0, metadata_settings.interval_s)
         loops.append(
             loop(
@@ -183,8 +184,9 @@ def leftover_sweeping(
 ) -> SupervisedLoop:
     """Returns the loop that deletes the objects left by failed copies.
 
-    Each run first calls `require`, which raises unless the store may be changed. With `purge`, it
-    then repairs the trash's pins, which protect the data of restored segments.
+    Each run first calls `require`, which raises unless the store may be changed. If `purge` is
+    given, the run then repairs the trash's pins. A pin records that a restored segment still uses
+    a deleted segment's data, which the sweep would otherwise take for a leftover.
     """
     copying = settings.copying
     sweeper = leftover_sweeper(settings, objects, limits, metadata)

@@ -94,12 +94,13 @@ class ClusterManifests:
 def _surplus(newest_first: Sequence[StoredManifest]) -> list[StoredManifest]:
     """Returns the manifests that may be deleted.
 
-    The three newest manifests stay. So do the newest three of a chain that starts at the oldest
-    manifest and whose members are at least half a minute apart.
+    The three newest manifests stay. Up to three *spaced* manifests stay too. To find those, it
+    walks from the oldest manifest to the newest, picks one whenever half a minute has passed since
+    the previous pick, and keeps the last three picks.
 
-    The chain is for replicas of the bucket. Transactions can cause many manifests in a second. A
-    replica gets writes and deletions late and in any order, so at a given moment it might have none
-    of those short-lived manifests.
+    The spaced manifests are for replicas of the bucket. Transactions can cause many manifests in a
+    second, so the newest three may be short-lived. A replica gets writes and deletions late and in
+    any order, so at a given moment it might have none of them.
     """
     spaced: list[StoredManifest] = []
     for manifest in reversed(newest_first):

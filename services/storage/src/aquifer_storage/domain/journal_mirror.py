@@ -60,7 +60,14 @@ class JournalMirrors:
         key_ring: KeyRing | None = None,
         scanning: ObjectStore | None = None,
     ) -> None:
-        """`scanning` is the same store with the limits of background work."""
+        """Creates the reader and writer of the mirrors.
+
+        Args:
+            require_identity: Raises unless this process may change the store.
+            require_store: Raises unless the store is the one that the metadata service describes.
+            scanning: The same store as `objects`, with the limits of background work. It serves the
+                operations that read every mirror object.
+        """
         self._ring = key_ring
         self._scanning = scanning or objects
         self._deleter = deleter
@@ -151,13 +158,11 @@ class JournalMirrors:
                 continue
             if stored.key is not None and stored.key.key_id == key_id:
                 ring = self._ring_for(stored.key)
-                rewrapped = StoredRounds(
-                    stored.body, await ring.wrap(await ring.unwrap(stored.key))
-                )
-                # Conditional, so that an object that was deleted meanwhile does not return.
-                count += bool(
-                    await self._scanning.replace(object_key, rewrapped.encode(), found=data)
-                )
+                data_key = await ring.unwrap(stored.key)
+                rewrapped = StoredRounds(stored.body, await ring.wrap(data_key))
+                # The write is conditional, so that it does not recreate a deleted object.
+                if await self._scanning.replace(object_key, rewrapped.encode(), found=data):
+                    count += 1
         if damage is not None:
             raise damage
         return count

@@ -1,9 +1,9 @@
 """Copies the kept starts from the database to the bucket, so that no rebuild changes them.
 
 A partition's kept start is the offset below which its deleted records are erased. The copies are
-numbered. A new copy gets the number after that of a copy which existed before the new one's export
-began, and it counts as saved only if it is then the newest. So the newest copy has everything that
-any process was told is saved.
+numbered. A process picks its copy's number first, one above the highest that it knows, and only
+then exports the kept starts from the database. The copy counts as saved only if it is the newest
+after the write. So the newest copy has everything that any process was told is saved.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ class KeptStartCopies:
         self._copies = ClusterManifests(objects, key_prefix, require_identity, "kept-starts")
         self._export = export
         self._saving = asyncio.Lock()
-        self._sequence = 0
+        self._sequence = 0  # The highest number of a copy that this process knows.
         self._saved = b""  # The digest of the last saved copy.
 
     async def save(self) -> None:
@@ -54,14 +54,14 @@ class KeptStartCopies:
                 cluster_id, gzipped_pages = "", []
                 async for cluster_id, page in self._export():  # noqa: B007
                     gzipped_pages.append(
+                        # The fixed `mtime` gives equal pages equal bytes, as the digest requires.
                         await asyncio.to_thread(gzip.compress, page + b"\n", 1, mtime=0)
                     )
                 data = b"".join(gzipped_pages)
-                if (
-                    not data
-                    or (digest := hashlib.sha256(cluster_id.encode() + data).digest())
-                    == self._saved
-                ):
+                if not data:
+                    return
+                digest = hashlib.sha256(cluster_id.encode() + data).digest()
+                if digest == self._saved:
                     return
                 if await self._copies.put(cluster_id, self._sequence + 1, data):
                     self._sequence, self._saved = self._sequence + 1, digest

@@ -61,7 +61,7 @@ class StoredRounds:
         data = stored[:-_CRC_BYTES]
         if stored[-_CRC_BYTES:] != crc32c(data).to_bytes(_CRC_BYTES):
             raise CorruptDataError(f"{object_key} fails its checksum; restore the object")
-        if not data.startswith(MAGIC):
+        if not data.startswith(MAGIC):  # The object is not encrypted, and has no header.
             return cls(data)
         try:
             _, version, *sizes = _HEADER.unpack_from(data)
@@ -70,6 +70,7 @@ class StoredRounds:
                     f"{object_key} has format {version}; upgrade the storage service",
                     reason=ErrorReason.SCHEMA_MISMATCH,
                 )
+            # The header gives the lengths of the three byte strings that follow it.
             envelope = struct.Struct("".join(f"{size}s" for size in sizes))
             key_id, algorithm, wrapped = envelope.unpack_from(data, _HEADER.size)
             key = WrappedKey(key_id=key_id.decode(), algorithm=algorithm.decode(), data=wrapped)

@@ -122,7 +122,8 @@ def may_begin_key(start: str) -> bool:
     Those are the keys of segments, WAL files and internal objects, without the store's prefix.
     """
     first, slash, _ = start.partition("/")
-    # A key that is too long for the store is split inside the topic's folder.
+    # Without a slash, `start` may be the beginning of any topic's name. A very long first part may
+    # be a piece of a topic's folder, which is split if it is too long for the store.
     if not slash or len(first) > _MAX_TOPIC_LENGTH:
         return True
     return start.startswith((WAL_FOLDER, INTERNAL_FOLDER)) or bool(re.match(_TOPIC_FOLDER, start))

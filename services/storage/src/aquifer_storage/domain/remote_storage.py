@@ -75,6 +75,7 @@ class RemoteStorage(RemoteStorageManager):
         limits = limits or WorkLimits()
         fetches = limits.of(Work.FETCH)
         keys = ObjectKeys(key_prefix)
+        # Three views of the same store, each with the rate and concurrency limits of its work.
         copying, fetching, verifying = (
             LimitedObjectStore(objects, limits, work)
             for work in (Work.COPY, Work.FETCH, Work.VERIFY)

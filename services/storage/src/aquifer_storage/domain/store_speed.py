@@ -35,8 +35,8 @@ class Samples:
     def expected(self, fraction: float = 0.5) -> float:
         """Returns the quantile of all values, or that of the last few values if it is higher.
 
-        The quantile of all values alone would show that a store has slowed down only after a
-        gigabyte of reads.
+        The last few values show at once that a store has slowed down. The quantile of all values
+        would show that only after a gigabyte of reads.
         """
         latest = sorted(islice(reversed(self._values), _LATEST_SAMPLES)) or [0.0]
         return max(self.quantile(fraction), latest[int(len(latest) * fraction)])

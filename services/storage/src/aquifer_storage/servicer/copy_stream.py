@@ -49,8 +49,11 @@ class CopyStream:
         self._requests = requests
         # Messages that have been received but not consumed yet.
         self._early: deque[CopyMessage] = deque()
+        # How many bytes of the current part have been consumed.
         self._position = 0
+        # Small part -> its declared size, in the order of the stream.
         self._small_parts: dict[pb.SegmentPart.ValueType, int] = {}
+        # The log's declared size.
         self.size_bytes = 0
 
     async def begin(self) -> RemoteLogSegmentMetadata:
@@ -72,17 +75,20 @@ class CopyStream:
         return metadata
 
     async def await_data(self) -> None:
-        """Waits for the first bytes of large indexes, and queues those messages.
+        """If the spec declares large indexes, waits for their first `_EARLY_BYTES` and queues them.
 
-        The caller reserves memory only afterwards, so a client cannot tie up memory by just
-        announcing large indexes. A copy with small indexes returns at once: it reserves little, and
-        so receives nothing outside the memory budget.
+        The caller reserves memory for the indexes only afterwards. So a client cannot tie up memory
+        by declaring large indexes and then sending nothing.
+
+        It returns at once if the indexes are small, because their reservation ties up little. It
+        also returns at once if the whole copy came in the first message, and is already queued.
         """
         if self.small_bytes <= _EARLY_BYTES or self._early:
             return
         size_bytes = 0
         while size_bytes < _EARLY_BYTES and len(self._early) < _EARLY_MESSAGES:
-            self._early.append(message := await self._received())
+            message = await self._received()
+            self._early.append(message)
             if not isinstance(message, WireChunk):
                 return
             size_bytes += len(message.data)
@@ -108,7 +114,7 @@ class CopyStream:
         """Yield the log's bytes, then make sure that the copy was finished."""
         self._position = 0
         while self._position < self.size_bytes:
-            # Drop the reference before waiting for the next bytes.
+            # The bytes are not put in a variable, which would keep them alive during the next wait.
             yield await self._data(pb.SEGMENT_PART_SEGMENT, self.size_bytes)
         last = await self._next()
         if isinstance(last, WireChunk) or last.WhichOneof("message") != "finish":

@@ -11,8 +11,8 @@ _MAX_CAUSE_LENGTH: Final = 400
 def causes[N](failed: Mapping[N, AquiferError], *, is_partial_allowed: bool) -> dict[N, str]:
     """Returns a shortened error message for each object that was not deleted.
 
-    Unless `is_partial_allowed`, it raises the first error instead, because such a client takes any
-    response for success.
+    If the client has not allowed a partial result, it raises the first error instead. That client
+    would take any response for a complete success.
     """
     if failed and not is_partial_allowed:
         raise next(iter(failed.values()))

@@ -126,13 +126,16 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     ) -> pb.DeleteRemainsResponse:
         """Deletes a partition's objects that metadata does not list.
 
-        With `superseded`, the partition is live, and only data whose offsets other segments have
-        goes.
+        Normally the partition's topic has been deleted. With `superseded`, the partition is live,
+        and an object is deleted only if other segments have its offsets.
         """
         partition = convert.tip_from_pb(request.topic_id_partition)
         # Without a metadata service this is None, because nothing could prove an object unwanted.
         if remains := self._remains:
-            await (remains.delete_superseded if request.superseded else remains.delete)(partition)
+            if request.superseded:
+                await remains.delete_superseded(partition)
+            else:
+                await remains.delete(partition)
         return pb.DeleteRemainsResponse()
 
     async def DescribeSegment(

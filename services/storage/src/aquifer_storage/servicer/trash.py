@@ -34,6 +34,7 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
         """
         if request.topic:
             check_topic_name(request.topic)
+        # (partition's folder, deletion reason, cluster digest) -> the total, for the current page.
         totals: dict[tuple[str, str, str], pb.TrashedSegments] = {}
         last_folder = ""
         async for entry in self._entries.of_topic(request.topic):
@@ -42,7 +43,8 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
                 yield pb.ListTrashResponse(entries=totals.values())
                 totals.clear()
             last_folder = partition_folder
-            if (key := (partition_folder, entry.reason, entry.cluster_digest)) not in totals:
+            key = (partition_folder, entry.reason, entry.cluster_digest)
+            if key not in totals:
                 totals[key] = pb.TrashedSegments(
                     partition=convert.tip_to_pb(self._entries.partition_of(entry)),
                     reason=entry.reason,
@@ -88,7 +90,8 @@ def _add(total: pb.TrashedSegments, entry: TrashEntry) -> None:
     total.segments += 1
     total.stored_bytes += entry.stored_bytes
     # Segments may overlap, so count only the offsets after the total's end.
-    total.offsets += max(0, entry.end_offset - max(total.end_offset, entry.start_offset - 1))
+    first_new_offset = max(entry.start_offset, total.end_offset + 1)
+    total.offsets += max(0, entry.end_offset + 1 - first_new_offset)
     total.end_offset = max(total.end_offset, entry.end_offset)
     total.first_deleted_ms = min(total.first_deleted_ms, entry.deleted_ms)
     total.last_deleted_ms = max(total.last_deleted_ms, entry.deleted_ms)

@@ -56,6 +56,7 @@ class WalStorageServicer(WalStorageServiceServicer):
         bounds.WAL_PARTITION_LIST.check(header.ByteSize())
         sizes = _section_sizes(header)
         if content := first.content:
+            # Treat the inline content as a stream of one piece at position 0.
             requests = _stream_of([WirePiece(0, memoryview(content), first.crc32c)])
         async with (
             aclosing(verified_data(requests, address.file, 0)) as data,
@@ -70,14 +71,16 @@ class WalStorageServicer(WalStorageServiceServicer):
     ) -> AsyncIterator[list[memoryview]]:
         """Receives a whole file, and counts its memory against the service's limit during the block.
 
-        That happens before the file takes an upload slot, so that a stalled sender holds only what
-        it has sent. Receiving stops as soon as `WalFiles.put` is certain to refuse the file: if the
-        declared `size_bytes` is zero or too large, or the data exceeds it.
+        The file is received before it takes an upload slot, so that a stalled sender blocks no
+        other upload, and holds only the memory of what it has sent.
         """
         pieces: list[memoryview] = []
         data_bytes = held_bytes = 0
         try:
-            while data_bytes <= size_bytes <= MAX_WAL_FILE_BYTES and size_bytes:
+            # Stop early if the declared size is invalid or the data exceeds it. `WalFiles.put` then
+            # refuses the file.
+            is_size_valid = 0 < size_bytes <= MAX_WAL_FILE_BYTES
+            while is_size_valid and data_bytes <= size_bytes:
                 if (piece := await anext(data, None)) is None:
                     break
                 if not piece:
@@ -152,18 +155,20 @@ class WalStorageServicer(WalStorageServiceServicer):
 
 def _section_sizes(header: pb.WalFileHeader) -> list[tuple[TopicIdPartition, int]]:
     """Returns the partition and size of each section in a header, validating each topic once."""
+    # (topic id, topic name) of each topic that has been validated -> the id's raw bytes.
     raw_topic_ids: dict[tuple[str, str], bytes] = {}
     sizes = []
     for section in header.sections:
         partition = section.topic_id_partition
-        id_and_name = partition.topic_id, partition.topic
+        topic_name = partition.topic
+        id_and_name = partition.topic_id, topic_name
         if (topic_id := raw_topic_ids.get(id_and_name)) is None:
             topic_id = raw_topic_ids[id_and_name] = tip_from_pb(partition).topic_id.raw
             # Metadata could not record a file with an invalid topic name, so the file would never
             # be deleted.
-            bounds.check_topic_names(id_and_name[1])
+            bounds.check_topic_names(topic_name)
         sizes.append(
-            (shared_partition(topic_id, id_and_name[1], partition.partition), section.size_bytes)
+            (shared_partition(topic_id, topic_name, partition.partition), section.size_bytes)
         )
     return sizes
 

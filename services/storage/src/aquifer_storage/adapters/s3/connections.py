@@ -67,17 +67,19 @@ class _SendsInPieces(HTTPConnection):
                 failure = error
             else:
                 opened.settimeout(cast(float, self.timeout))
-                # Until its first response, a connection may stall. So if a store that is too busy
-                # to read ends a reused connection, the retry on a new one can wait for it.
+                # Until its first response, a connection has no limit on unacknowledged data. A
+                # reused connection has that limit, and ends if the store is too busy to read. The
+                # retry then gets a new connection, which can wait for the busy store.
                 end_when_silent(opened, may_stall=True)
                 self._is_new = True
                 return opened
         raise failure
 
     def getresponse(self) -> Any:
-        """Waits for a response.
+        """Waits for a response, and tells this thread's `Interruption` that the request is over.
 
-        After its first response, the connection also ends if sent data stays unacknowledged.
+        A new connection has no limit on how long sent data may stay unacknowledged. Its first
+        response turns that limit on.
         """
         try:
             response = super().getresponse()

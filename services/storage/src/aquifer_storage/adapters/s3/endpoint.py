@@ -58,7 +58,11 @@ def is_of_provider(endpoint: str) -> bool:
 
 
 def uses_tls(endpoint: str, *, secure: bool) -> bool:
-    """Whether requests use TLS. Only `http://` and loopback go without, and `secure` overrides those."""
+    """Whether requests use TLS.
+
+    They always do if `secure` is set. Otherwise they do unless the endpoint begins with `http://`,
+    or is a loopback address without a scheme.
+    """
     scheme, has_scheme, _ = endpoint.strip().rstrip("/").partition("://")
     return secure or (scheme != "http" if has_scheme else not is_loopback(_host(scheme)))
 
@@ -104,7 +108,8 @@ def checked_address(endpoint: str) -> str:
     for pattern, problem in _UNUSABLE_HOSTS:
         if (match := re.fullmatch(pattern, host)) and not host.endswith(_LOAD_BALANCER_SUFFIX):
             raise _refused("endpoint", f"is {quotable(host)}: {match.expand(problem)}")
-    # Such a host is not refused, because what was stored through it must stay readable.
+    # A host name that includes a bucket breaks listings. It only draws a warning, because what was
+    # stored through that host must stay readable.
     if match := _BUCKET_HOST.fullmatch(host):
         logger.warning("s3_endpoint_cannot_list", host=host, cause=match.expand(_INCLUDES_BUCKET))
     return address
@@ -113,16 +118,17 @@ def checked_address(endpoint: str) -> str:
 def chosen_regions(address: str, configured: str | None, default: str) -> Regions:
     """Returns the regions in which to look for the bucket.
 
-    The region in an AWS host's name comes first, because minio rebuilds that name from the region.
-    The `configured` region, or else the `default`, is used if the host names none, and is the
-    second choice if it differs. A differing configured region is also reported as a contradiction.
+    A region can come from the name of an AWS host, and from the setting (`configured`, or else
+    `default`). If the two differ, the host's region is tried first, because minio rebuilds the
+    host's name from the region. If the operator configured the differing region, the result also
+    describes that contradiction.
     """
-    host_region, setting_region = (
-        _aws_region(address),
-        default if configured is None else configured,
-    )
-    if not host_region or setting_region in (host_region, ""):
-        return Regions(first=host_region or setting_region)
+    host_region = _aws_region(address)
+    setting_region = default if configured is None else configured
+    if not host_region:
+        return Regions(first=setting_region)
+    if not setting_region or setting_region == host_region:
+        return Regions(first=host_region)
     if configured is None:
         return Regions(first=host_region, other=setting_region)
     contradiction = (

@@ -117,10 +117,12 @@ def translated(error: Exception, operation: str, key: str) -> AquiferError:
         return error
     if isinstance(error, S3Error):
         # S3 requires a new upload after this conflict; repeating the completion cannot succeed.
-        is_gone = (operation, error.code) == ("complete_upload", "ConditionalRequestConflict")
+        is_upload_gone = (
+            operation == "complete_upload" and error.code == "ConditionalRequestConflict"
+        )
         return (
             UploadGoneError(f"{what}: a concurrent write cancelled the upload")
-            if is_gone
+            if is_upload_gone
             else _from_s3(error, what)
         )
     if isinstance(error, MinioException):

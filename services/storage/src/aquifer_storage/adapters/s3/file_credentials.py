@@ -37,7 +37,9 @@ class FileCredentials(Provider):
         self._path = path
         self._profile = profile
         self._lock = threading.Lock()
+        # The last logged error of a reload, so that a repeated error is logged only once.
         self._last_error = ""
+        # The file's fingerprint when the credentials were read.
         self._seen = self._fingerprint()
         self._credentials = self._read()
 
@@ -105,7 +107,9 @@ def _parse(text: str, profile: str) -> Credentials:
         if not value and key != _TOKEN:
             raise ValueError(f"it lacks {key} in [{profile}]")
         invisible = None if value.isprintable() else "contains an invisible character"
-        if problem := find_quotes_or_comment(value) or invisible:
+        problem = find_quotes_or_comment(value) or invisible
+        if problem:
+            # configparser does not report a value's line, so search the text for it.
             line_number = next(
                 n
                 for n, line in enumerate(lines, 1)

@@ -58,14 +58,14 @@ class Hedger:
     ) -> T:
         """Runs an idempotent request, hedges it if it is late, and returns the first outcome.
 
-        If the first attempt to end finds the store unavailable, the other attempt's outcome is
-        used.
+        There is one exception. If one attempt fails because the store is unavailable while the
+        other attempt remains, the other attempt's outcome is used.
 
         Args:
             request: Makes one attempt, and times its wait for the response with the given timer.
             discard: Releases the result of a loser.
-            may_hedge: Is asked repeatedly once the request is late; the hedge waits until it
-                agrees.
+            may_hedge: Is polled once the request is late. The hedge is sent only after it returns
+                True.
         """
         self._tokens = min(self._tokens + self._ratio, _MAX_TOKENS)
         timer = ResponseTimer()
@@ -73,6 +73,7 @@ class Hedger:
             return await self._timed(request, timer)
         attempts = [asyncio.create_task(self._timed(request, timer))]
         try:
+            # The tokens are checked again, because other requests may spend them during the wait.
             if await self._is_late(attempts[0], timer, may_hedge) and self._tokens >= 1:
                 self._tokens -= 1
                 trace.get_current_span().add_event(self._EVENT)
@@ -83,10 +84,9 @@ class Hedger:
                     await asyncio.wait(attempts, return_when=asyncio.FIRST_COMPLETED)
                     continue
                 attempts.remove(finished)
-                if not attempts or not isinstance(
-                    finished.exception(), RemoteStorageUnavailableError
-                ):
-                    return finished.result()
+                if attempts and isinstance(finished.exception(), RemoteStorageUnavailableError):
+                    continue  # The other attempt may still succeed.
+                return finished.result()
         finally:
             # The losers are not awaited, because a cancelled read keeps its thread until the
             # response or its timeout.
@@ -115,10 +115,11 @@ class Hedger:
     async def _is_late[T](
         self, task: asyncio.Task[T], timer: ResponseTimer, may_hedge: Callable[[], bool]
     ) -> bool:
-        """Waits until a request should be hedged (True), or has got its response or ended (False).
+        """Waits for the moment to hedge a request, and returns whether that moment came.
 
-        It should be hedged once it has waited for the hedging delay, and `may_hedge` agrees. While
-        `may_hedge` refuses, it is asked again after each quarter of that delay.
+        Returns True once the request has waited for the hedging delay and `may_hedge` agrees. A
+        refusing `may_hedge` is polled after each quarter of the delay. Returns False if the
+        request ends first, or if its response headers arrive first, which sets `timer.latency_s`.
         """
         delay_s = self._delay_s()
         while not task.done() and timer.latency_s is None:

@@ -165,17 +165,16 @@ class BucketRequests(Minio):
         """
         headers = dict(headers or {})
         known_sha256 = headers.pop(_SHA256_HEADER, None)
-        if not body or creds is None or not {CRC32C_HEADER, MD5_HEADER} & headers.keys():
+        has_checksum = CRC32C_HEADER in headers or MD5_HEADER in headers
+        if not body or creds is None or not has_checksum:
             return super()._build_headers(host, headers, body, creds)
+        # minio is not given the body, so the body's length and digest are added here.
         built, date = super()._build_headers(host, headers, None, creds)
         built["Content-Length"] = str(len(body))
-        signs_payload = self.sign_payloads and not self._base_url.is_https
-        digest = (
-            (known_sha256 or hashlib.sha256(body).hexdigest())
-            if signs_payload
-            else "UNSIGNED-PAYLOAD"
-        )
-        built["x-amz-content-sha256"] = digest
+        if self.sign_payloads and not self._base_url.is_https:
+            built["x-amz-content-sha256"] = known_sha256 or hashlib.sha256(body).hexdigest()
+        else:
+            built["x-amz-content-sha256"] = "UNSIGNED-PAYLOAD"
         return built, date
 
 

@@ -40,15 +40,15 @@ class Retries:
     async def pause(
         self, error: RemoteStorageUnavailableError, *, has_new_credentials: bool = False
     ) -> None:
-        """Waits before the next attempt, or raises `error` if there is to be none.
+        """Waits before the next attempt, or gives up by raising `error`.
 
-        There is none once the timeout would pass, or if the store has refused the credentials or
-        the bucket.
+        It gives up if the wait would end after the timeout, or if the store has refused the
+        credentials or the bucket.
 
         Args:
             error: The last attempt's error.
-            has_new_credentials: The credentials changed during that attempt. The first time, even a
-                refusal is then retried, without a wait.
+            has_new_credentials: The credentials changed during the last attempt. The request then
+                gets one immediate retry, even after a refusal. This happens once per request.
         """
         if has_new_credentials and not self._tried_new_credentials:
             self._tried_new_credentials = True
@@ -89,8 +89,9 @@ class RequestLimits:
     def slot(self, operation: str, key: str) -> AbstractAsyncContextManager[None]:
         """Returns a context manager that holds a permit of the right limit for one request.
 
-        Requests of store checks have their own limit. A change of a single object passes its key,
-        because a store may reject it without being overloaded.
+        Requests of store checks have their own limit. For a write or deletion of a single object,
+        the limit is told the key. A store may reject changes to one key without being overloaded,
+        and the limit must not take that for overload.
         """
         limit = self._limits["check"] if CHECK_FOLDER in key else self.of(operation)
         return limit.slot(key if operation in _CHANGES_OF_ONE_OBJECT else None)

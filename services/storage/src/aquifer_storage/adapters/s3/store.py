@@ -65,8 +65,10 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
             clock=clock,
         )
         self._options = options
+        # Assumed until the store rejects a conditional write as unsupported.
         self._has_conditional_writes = True
         self._direct = DirectRequests(options)
+        # Owns the direct writes that must finish even if their caller is cancelled.
         self._writes = TaskOwner()
 
     async def put(self, key: str, data: Buffer) -> Written:
@@ -78,20 +80,22 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         A small object is first tried with a direct request. After an unusual response, the write is
         repeated in the usual way.
         """
+        # Unless the caller accepts a late write, its cancellation must wait for the write to end.
         try_direct_write = (
             self._try_directly if MAY_ARRIVE_LATE.get() else self._try_directly_to_the_end
         )
         try:
-            if (
-                len(data) <= _DIRECT_BYTES
-                and (written := await try_direct_write(key, bytes(data))) is not None
-            ):
-                return written
+            if len(data) <= _DIRECT_BYTES:
+                direct_result = await try_direct_write(key, bytes(data))
+                if direct_result is not None:  # None means that no request was sent.
+                    return direct_result
         except UnusualResponseError as error:
             logger.debug("direct_write_repeated", key=key, error=str(error))
             written = await self._create(key, data, sha256)
             # If the object exists with exactly this data, the direct request has taken effect.
-            return Written.YES if not written and await self._holds(key, data) else written
+            if not written and await self._holds(key, data):
+                return Written.YES
+            return written
         return await self._create(key, data, sha256)
 
     async def _try_directly_to_the_end(self, key: str, data: bytes) -> Written | None:
@@ -110,8 +114,9 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
     async def _create(self, key: str, data: Buffer, sha256: str | None = None) -> Written:
         """Writes an object unless it exists, in the usual way.
 
-        It uses a conditional write. In a store without those, it checks first that the object is
-        missing, and once such a write has succeeded it stops trying the condition.
+        It uses a conditional write. If the store does not support conditional writes, it checks
+        that the object is missing and then makes a plain write. Once that plain write has
+        succeeded, later calls skip the conditional write.
         """
         if self._has_conditional_writes:
             try:
@@ -141,12 +146,13 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
             UnusualResponseError: The store has not confirmed the write, so it must be repeated in
                 the usual way.
         """
-        direct_headers = (
-            self._client.direct_creation(data) if data and self._has_conditional_writes else None
-        )
-        if direct_headers is None or not (
-            credentials := self._direct_credentials("put_object", key)
-        ):
+        if not data or not self._has_conditional_writes:
+            return None
+        direct_headers = self._client.direct_creation(data)
+        if direct_headers is None:  # The store has not confirmed a checksum yet.
+            return None
+        credentials = self._direct_credentials("put_object", key)
+        if not credentials:
             return None
         headers, expected_headers = direct_headers
         try:
@@ -226,8 +232,8 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         """Makes a HEAD request through `call`, and returns its result; None if the object is missing.
 
         A 404 to HEAD has no body, and may come from a proxy. Deletions depend on the result, so a
-        GET must confirm the 404. If the GET finds the object, both are tried once more before this
-        raises.
+        GET of one byte must confirm the 404. If the GET finds the object, the HEAD and the GET are
+        repeated once. If they disagree again, the store is reported as unavailable.
         """
         for _ in range(2):
             try:
@@ -247,9 +253,10 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         return self.list_in_pages(prefix, PAGE_OBJECTS)
 
     async def list_in_pages(self, prefix: str, page_objects: int) -> AsyncIterator[ObjectInfo]:
-        """Yields the objects under a prefix, requesting each page after the last key of the one before.
+        """Yields the objects under a prefix, page by page.
 
-        It raises if the store ignores that start key, because the listing would never end.
+        Each request asks for the keys after the previous page's last key. It raises if the store
+        ignores that key and repeats a page, because the listing would never end.
         """
         last, may_have_more = "", True
         while may_have_more:

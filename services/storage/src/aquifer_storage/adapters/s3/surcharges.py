@@ -26,26 +26,40 @@ def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str], prefix: str) 
     Surcharges that are off are left out. The new object's headers are consulted first, because they
     need no permission on the bucket, and then the bucket's configuration.
     """
+    # The surcharges that the S3 API cannot show are unknown.
     found: dict[Surcharge, str | None] = dict.fromkeys(_undetectable_surcharges(head))
     is_versioned = head.get("x-amz-version-id", "null") != "null"
     if is_versioned:
         found[Surcharge.VERSIONING] = "the bucket has versioning enabled"
     elif (earlier := _earlier_versions(bucket, prefix)) != "":
+        # Versioning is suspended but old versions remain (a text), or that is unknown (None).
         found[Surcharge.VERSIONING] = earlier
     if (kind := head.get("x-amz-storage-class", "")) in _WITH_MINIMUM_DURATION:
         found[Surcharge.STORAGE_CLASS] = f"new objects get the storage class {kind}"
-    # S3 offers Object Lock and replication only with versioning. So if their rules are unreadable,
-    # they are unknown in a versioned bucket and off in any other.
+    return found | _surcharges_of_versioning(bucket, head, is_versioned=is_versioned)
+
+
+def _surcharges_of_versioning(
+    bucket: BucketRequests, head: Mapping[str, str], *, is_versioned: bool
+) -> dict[Surcharge, str | None]:
+    """Returns the entries of `s3_surcharges` for Object Lock and replication.
+
+    S3 offers both only with versioning. So if their rules are unreadable, they are unknown (None)
+    in a versioned bucket, and off (left out) in any other.
+    """
+    found: dict[Surcharge, str | None] = {}
     if until := head.get("x-amz-object-lock-retain-until-date"):
         found[Surcharge.OBJECT_LOCK] = f"a new object is locked until {until}"
     elif (rules := _configuration(bucket, "object-lock")) is None:
-        found |= {Surcharge.OBJECT_LOCK: None} if is_versioned else {}
+        if is_versioned:
+            found[Surcharge.OBJECT_LOCK] = None
     elif rules.find(".//{*}DefaultRetention/{*}Mode") is not None:
         found[Surcharge.OBJECT_LOCK] = "the bucket's Object Lock has a default retention"
     if "x-amz-replication-status" in head:
         found[Surcharge.REPLICATION] = "new objects are replicated"
     elif (rules := _configuration(bucket, "replication")) is None:
-        found |= {Surcharge.REPLICATION: None} if is_versioned else {}
+        if is_versioned:
+            found[Surcharge.REPLICATION] = None
     elif any(status.text == "Enabled" for status in rules.iterfind("{*}Rule/{*}Status")):
         found[Surcharge.REPLICATION] = "the bucket has a replication rule"
     return found
@@ -54,12 +68,15 @@ def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str], prefix: str) 
 def s3_lifecycle_rules(
     bucket: BucketRequests, head: Mapping[str, str]
 ) -> list[LifecycleRule] | None:
-    """Finds the rules that expire or archive current objects; None if that is unknown.
+    """Returns the rules that expire or archive current objects; None if the rules are unknown.
 
-    The headers of a new object show a rule that expires it even to credentials that may not read the rules.
+    It reads the bucket's lifecycle configuration. If that is unreadable, it falls back to the new
+    object's `x-amz-expiration` header, which needs no permission on the bucket.
     """
-    # A store that does not implement the request may have rules in an API of its own.
+    # Only a 404 means "no rules". A store that answers 501 (not implemented) may have rules in an
+    # API of its own.
     document = _configuration(bucket, "lifecycle", absent=(404,))
+    # The root tag, without its XML namespace, shows whether the store sent a lifecycle document.
     if document is not None and "lifecycle" in document.tag.rpartition("}")[2].lower():
         rules = document.findall("{*}Rule")
         # Google's rules have another format, without a status.
@@ -96,7 +113,7 @@ def _earlier_versions(bucket: BucketRequests, prefix: str) -> str | None:
     """
     if (versioning := _configuration(bucket, "versioning")) is None:
         return None
-    if not versioning.findtext("{*}Status"):
+    if not versioning.findtext("{*}Status"):  # Versioning has never been enabled.
         return ""
     if (listed := _configuration(bucket, "versions", absent=(), prefix=prefix)) is None:
         return None
@@ -113,7 +130,8 @@ def _undetectable_surcharges(head: Mapping[str, str]) -> tuple[Surcharge, ...]:
 
     The headers tell whether the store is Google's, Amazon's or another one.
     """
-    if any(name.lower().startswith(("x-goog-", "x-guploader-")) for name in head):
+    is_google = any(name.lower().startswith(("x-goog-", "x-guploader-")) for name in head)
+    if is_google:
         return (
             Surcharge.SOFT_DELETE,
             Surcharge.OBJECT_LOCK,

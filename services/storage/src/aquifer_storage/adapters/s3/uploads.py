@@ -69,14 +69,14 @@ class S3Upload:
 
 
 async def upload_keys(store: HttpObjectStore[S3Client], prefix: str) -> AsyncIterator[str]:
-    """Yield the keys under a prefix that have an incomplete upload."""
+    """Yields the keys under a prefix that have an incomplete upload."""
     is_empty = True
     async for key in _listed_keys(store, prefix):
         is_empty = False
         yield key
     if is_empty and prefix:
-        # MinIO treats the prefix as a whole key, so list all uploads and filter them here.
-        # A policy may forbid listing without a prefix.
+        # An empty listing proves nothing, because MinIO treats the prefix as a whole key. So list
+        # all uploads and filter them here. If a policy forbids that listing, yield nothing.
         with suppress(RefusedByStoreError):
             async for key in _listed_keys(store, ""):
                 if key.startswith(prefix):

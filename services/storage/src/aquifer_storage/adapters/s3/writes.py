@@ -60,11 +60,11 @@ class CheckedWrites(BucketRequests):
     """Whether the store is assumed to support CRC-32C."""
 
     def put(self, key: str, data: Buffer, *, instead_of: str | None = None) -> bool:
-        """Write an object; returns whether the store has confirmed its checksum.
+        """Writes an object, and returns whether the store has confirmed its checksum.
 
         Args:
-            instead_of: ETag of the object to replace; the store returns 412 if it has changed, or
-                404 if it is missing.
+            instead_of: The ETag of the object to replace, which makes the write conditional. The
+                store returns 412 if that object has changed, or 404 if it is missing.
         """
         headers: DictType = {**STAMP, "Content-Type": _CONTENT_TYPE}
         if instead_of is not None:
@@ -77,10 +77,10 @@ class CheckedWrites(BucketRequests):
         return self._write_once(key, data, {**_CREATION}, sha256)
 
     def direct_creation(self, data: bytes) -> tuple[DictType, dict[str, str]] | None:
-        """Returns the headers for a caller that sends the request of `create` by itself.
+        """Returns the headers for a write like `create`, which the caller sends without minio.
 
-        The result is the request's headers, and the headers that a response must have to confirm
-        the write. It is None until the store has confirmed a CRC-32C.
+        The result is a pair: the request's headers, and the headers that the response must have to
+        confirm the write. Returns None until the store has confirmed a CRC-32C.
         """
         if not (self._knows_crc32c and self._proved_crc32c):
             return None
@@ -95,13 +95,15 @@ class CheckedWrites(BucketRequests):
     ) -> bool:
         """Makes a conditional write, and returns whether the store confirmed its CRC-32C.
 
-        Once the write has succeeded, its condition prevents a repetition with another checksum. So
-        Content-MD5 is sent too until the store has confirmed a CRC-32C.
+        If the store ignores the CRC-32C, a plain write can be repeated with Content-MD5. A
+        conditional write cannot, because its condition fails once it has succeeded. So both
+        checksums are sent until the store has confirmed a CRC-32C.
         """
         if not self._knows_crc32c:
             self._send("PUT", key, data, {**headers, MD5_HEADER: _md5(data)}, sha256=sha256)
             return False
-        checksum, relies_on_crc32c = _crc32c(data), self._proved_crc32c
+        checksum = _crc32c(data)
+        relies_on_crc32c = self._proved_crc32c
         checksum_headers: DictType = {**headers, CRC32C_HEADER: checksum}
         if not relies_on_crc32c:
             checksum_headers[MD5_HEADER] = _md5(data)
@@ -110,6 +112,7 @@ class CheckedWrites(BucketRequests):
         except S3Error as error:
             if error.code not in _UNKNOWN_HEADER:
                 raise
+            # The store rejected the CRC-32C header and wrote nothing, so repeat with Content-MD5.
             self._send("PUT", key, data, {**headers, MD5_HEADER: _md5(data)}, sha256=sha256)
             self._forget_crc32c()
             return False
@@ -117,13 +120,13 @@ class CheckedWrites(BucketRequests):
         self._proved_crc32c = confirmed == checksum
         if confirmed == checksum:
             return True
-        if confirmed is None:
+        if confirmed is None:  # The store ignored the CRC-32C.
             self._forget_crc32c()
-        if confirmed is not None or relies_on_crc32c:
-            # The checksum differs, or the store ignored the only one that was sent.
-            # A retry fails its condition, and the object is then read back.
-            raise _checksum_mismatch_error(key, data, confirmed, checksum)
-        return False
+            if not relies_on_crc32c:
+                return False  # Content-MD5 was sent too, and has protected the write.
+        # The checksum differs, or the store ignored the only one that was sent. The error causes a
+        # retry. That retry fails its condition, and the object is then read back.
+        raise _checksum_mismatch_error(key, data, confirmed, checksum)
 
     def begin_upload(self, key: str) -> str:
         """Starts a multipart upload, with CRC-32C if the store accepts it, and returns its id."""
@@ -145,7 +148,10 @@ class CheckedWrites(BucketRequests):
     def complete_upload(
         self, key: str, upload_id: str, parts: Sequence[WrittenPart], *, replace: bool
     ) -> None:
-        """Complete a multipart upload. Without `replace`, an existing object gives 412."""
+        """Completes a multipart upload.
+
+        Unless `replace` is set, the store refuses with status 412 if the object already exists.
+        """
         body = _parts_document(parts)
         headers: DictType = {"Content-Type": "application/xml", MD5_HEADER: _md5(body)}
         if not replace:

@@ -59,6 +59,7 @@ class Attempt:
         is_over = asyncio.Event()
 
         async def renew() -> None:
+            """Renews the lease every `_RENEWAL_S` until the work is over."""
             while not is_over.is_set():
                 try:
                     await asyncio.wait_for(is_over.wait(), _RENEWAL_S)
@@ -66,12 +67,16 @@ class Attempt:
                     await self.save()
 
         async def finish() -> None:
+            """Does the work, and notes its outcome in the request.
+
+            `error` says why the request needs another attempt. `failures` are final.
+            """
             try:
                 await work(self)
                 self.request.is_finished = True
             except _TRANSIENT_ERRORS as error:
                 self.request.error = error.message
-            except errors.ConcurrentUpdateError:
+            except errors.ConcurrentUpdateError:  # This attempt has lost the request.
                 raise
             except errors.AquiferError as error:
                 self.request.failures.insert(0, error.message)
@@ -100,7 +105,10 @@ class Attempt:
             deadline_s = _RESULTS_DEADLINE_S if results else _UPDATE_DEADLINE_S
             answer = await self.metadata.update_trash_request.within(deadline_s).send(sent)
             if answer.request.is_finished and not sent.request.is_finished:
+                # The metadata service has finished the request itself, with a failure.
                 raise errors.ConcurrentUpdateError(answer.request.failures[0])
+            # A mere renewal takes only the new revision, because the work may have changed
+            # `self.request` during the call.
             if results:
                 self.request.CopyFrom(answer.request)
             self.request.revision = answer.request.revision
@@ -150,9 +158,13 @@ def is_erased(
 ) -> Callable[[TrashEntry], bool]:
     """Returns a predicate that tells whether an erasure request covers a trash entry of its topic.
 
-    It covers a segment that ends below its partition's kept start, which `kept` has by partition.
-    It also covers what the operator had seen: segments that were deleted by `deleted_until_ms` and
-    end below `below_offsets`. If the erasure names a cluster, only that cluster's deletions count.
+    The erasure covers a segment in either of two cases:
+
+    - The segment ends below its partition's kept start. `kept` has the kept starts by partition.
+    - The operator saw the segment when requesting the erasure. That is, the segment was deleted no
+      later than `deleted_until_ms`, and ends below its partition's offset in `below_offsets`.
+
+    If the erasure names a cluster, it covers only the segments that this cluster deleted.
     """
     erasure = request.erasure
 
@@ -161,6 +173,7 @@ def is_erased(
         erase_below = kept[partition].kept_start_offset if partition in kept else 0
         if entry.deleted_ms <= erasure.deleted_until_ms:
             erase_below = max(erase_below, erasure.below_offsets.get(partition, 0))
+        # An erasure with an empty cluster digest applies to the deletions of every cluster.
         return entry.end_offset < erase_below and erasure.cluster_digest in (
             "",
             entry.cluster_digest,
@@ -180,13 +193,15 @@ class TrashRequests:
         )
         self._channel = channel
         self._work = work
+        # (source topic id, name of the restored topic or "" for an erasure) -> the attempt's task.
         self._running: dict[tuple[str, str], asyncio.Task[None]] = {}
 
     async def _start_due(self) -> None:
         """Starts an attempt for each due request, up to `_MAX_RUNNING` attempts at a time.
 
-        Afterwards it raises the error of an attempt that has failed since the last call, unless
-        that attempt only lost its request to a concurrent update.
+        It also collects the attempts that have ended since the last call. If one of them failed,
+        its error is raised at the end, so that the loop reports it. A `ConcurrentUpdateError` is
+        ignored, because it only means that the attempt has lost its request.
         """
         ended = [self._running.pop(key) for key, task in list(self._running.items()) if task.done()]
         failures = [error for task in ended if (error := task.exception())]
@@ -212,7 +227,7 @@ async def open_requests(
 ) -> list[pb.TrashRequest]:
     """Returns the unfinished requests of a topic, or of all topics if `topic` is empty.
 
-    The listing stops after the page with which `most_due` due requests have been found.
+    The listing stops early, at the end of a page, once at least `most_due` of the requests are due.
     """
     found = list[pb.TrashRequest]()
     async with MetadataServiceClient(channel).list_trash_requests.open(topic=topic) as pages:

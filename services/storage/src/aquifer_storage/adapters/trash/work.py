@@ -61,8 +61,13 @@ class TrashWork:
     save_kept_starts: Callable[[], Awaitable[object]]
 
     async def carry_out(self, attempt: Attempt) -> None:
-        """Does what is left of a request."""
+        """Carries out a restore or an erasure, or continues one that an earlier attempt began.
+
+        Both kinds raise kept starts and save them in the bucket. A restore does that after it has
+        restored the records. An erasure does that before it erases the segments.
+        """
         await self.storage.require_identity()
+        # If the target is already served, an earlier attempt has restored its records.
         if attempt.request.HasField("restore") and not attempt.request.restore.is_served:
             await _Restoring(self, attempt).run()
         await attempt.raise_kept_starts()
@@ -105,16 +110,23 @@ class _Restoring:
         self._replaced: set[KafkaUuid] = set()
 
     async def run(self) -> None:
-        """Gives the target its segments, records them in metadata, and saves the result."""
+        """Gives the target its segments, records them in metadata, and saves the result.
+
+        The deleted records are in two places. Some are below the log start in segments that the
+        source still has, and these are copied. The others are in segments in the trash, for which
+        the target gets manifests.
+        """
         attempt, restore = self._attempt, self._restore
         stalled_deletions = await attempt.await_arrivals()
         restoration = await self._restoration()
+        # `reasons` limits the restore to records deleted for those reasons. Empty means all.
         wants_records_below_log_start = (
             not restore.reasons or TrashReason.BELOW_LOG_START in restore.reasons
         )
         if wants_records_below_log_start:
             attempt.begin("tiering deleted records")
-            # Only a source in Apache Kafka has this id, and its tiering is not awaited.
+            # Only tiered records can be copied, so wait while their tiering makes progress. There
+            # is no wait for a source in Apache Kafka, which is what `kafka_cluster_id` indicates.
             if not restore.target.kafka_cluster_id:
                 await while_it_changes(self._untiered)
             # Copy before the trash is listed, so that a segment that moves there meanwhile is not
@@ -133,12 +145,15 @@ class _Restoring:
                 target, await self._record(target, corrected)
             )
         await self._erase_replaced(restoration)
+        # A partial restore leaves other deleted records behind on purpose. So only a full restore
+        # raises the source's kept starts and looks for missing offsets.
         if not restore.is_partial:
             untiered, missing = await self._untiered(), []
             for partition in sorted(restored_offsets.keys() | self._starts.keys()):
                 missing += self._settle_partition(
                     partition, restored_offsets.get(partition, []), untiered.get(partition, ())
                 )
+            # Missing offsets are reported only if nothing else has failed.
             self._failures = self._failures or missing
         self._result.failures.extend(self._failures + stalled_deletions)
         await attempt.save(self._result)
@@ -158,6 +173,7 @@ class _Restoring:
 
         def is_expired(entry: TrashEntry) -> bool:
             partition = self._work.entries.partition_of(entry).partition
+            # The first of the final ranges is always the one below the kept start.
             is_below_kept_start = entry.end_offset in _final_offsets(self._starts.get(partition))[0]
             return is_below_kept_start and entry.kept_until_ms <= request.requested_ms
 
@@ -178,13 +194,15 @@ class _Restoring:
     async def _untiered(self) -> dict[int, range]:
         """Returns, by source partition, the deleted offsets that are not tiered yet.
 
-        Only the leaders hold those records. Managers have them tiered while the request is open.
+        Those records are only on the leaders. While the request is open, managers tier them.
         """
         current_starts = await self._attempt.starts()
+        # A range begins where tiering stands at present, but not below the kept start.
         firsts = {
             partition: max(each.tiered_offset, each.kept_start_offset)
             for partition, each in current_starts.items()
         }
+        # A range ends at the log start of the time when the restore was requested.
         ends = {
             partition: each.log_start_offset
             for partition, each in self._starts.items()
@@ -197,10 +215,11 @@ class _Restoring:
         }
 
     async def _copy_in_place(self, wanted: Restoration, start: pb.KeptRecords) -> None:
-        """Copies to the target the deleted records in segments that a source partition still has.
+        """Copies deleted records to the target from the segments that a source partition still has.
 
-        Segments may be merged meanwhile, so it lists them up to `_COPY_ROUNDS` times, and each time
-        copies from the segments that it has not tried yet.
+        These records lie between the kept start and the log start, in segments that have not moved
+        to the trash. A merge may replace such segments during the copy. So the segments are listed
+        up to `_COPY_ROUNDS` times, and each pass copies from those that were not tried before.
         """
         tried: set[str] = set()
         deleted = range(start.kept_start_offset, start.log_start_offset)
@@ -210,9 +229,9 @@ class _Restoring:
             segments = [
                 each
                 for each in reversed(await self._segments(convert.tip_from_pb(start.partition)))
-                if each.state != STARTED
-                and each.broker_id != REPLACED_BROKER_ID
-                and each.start_offset < deleted.stop
+                if each.state != STARTED  # Its upload has finished.
+                and each.broker_id != REPLACED_BROKER_ID  # No rewrite has replaced it.
+                and each.start_offset < deleted.stop  # It overlaps the deleted offsets.
                 and each.end_offset >= deleted.start
                 and each.segment_id.id not in tried
             ]
@@ -220,15 +239,16 @@ class _Restoring:
                 return
             tried.update(each.segment_id.id for each in segments)
             sources = map(convert.segment_metadata_from_pb, segments)
+            # Copy each segment up to the last deleted offset, without the offsets that are final.
             parts = [
                 Part(e, min(e.end_offset, deleted[-1]), _final_offsets(start)) for e in sources
             ]
             await self._collect(copy_parts(self._work.storage, wanted, parts))
 
     def _is_partly_final(self, partition: int, first: int, last: int) -> bool:
-        """Returns whether the deletion of some, but not all, offsets from `first` to `last` is final.
+        """Returns whether some, but not all, offsets from `first` to `last` have a final deletion.
 
-        If it is final for all of them, their segment was kept in the trash on other terms.
+        It returns False if all of them have. Such a segment is in the trash on other terms.
         """
         whole = [range(first, last + 1)]
         return without(whole, _final_offsets(self._starts.get(partition))) not in ([], whole)
@@ -238,11 +258,13 @@ class _Restoring:
     ) -> list[segment_pb2.StoredSegment]:
         """Returns target partition `number`'s segments, some replaced with corrected copies.
 
-        A segment is copied, and then deleted, if the copy does at least one of the following:
+        A segment is replaced with a copy, and then deleted, in any of these cases:
 
-        - It leaves out records whose deletion is final.
-        - It adds the outcomes of transactions that are open at the end of the restored log.
-        - It adds spare batches, which only an overlapping segment has.
+        - The segment has records whose deletion is final. The copy leaves them out.
+        - The segment ends the restored log, and has open transactions whose outcomes are in later
+          segments of the source. The copy adds those outcomes.
+        - An overlapping segment has *spare* batches, for which this segment has only fillers. The
+          copy has those batches in place of the fillers.
         """
         storage, result, replaced = self._work.storage, [], []
         source = TopicIdPartition(wanted.topic_id, wanted.topic, number)
@@ -251,7 +273,7 @@ class _Restoring:
         for item, segment in zip(stored, segments, strict=True):
             # By a transaction's first offset, whether it commits; None if that is unknown.
             outcomes = {}
-            if segment.end_offset == end_offset:
+            if segment.end_offset == end_offset:  # This segment ends the restored log.
                 listed = await self._segments(source)
                 later = (convert.segment_metadata_from_pb(e) for e in listed if e.state == FINISHED)
                 outcomes = await find_outcomes(storage, segment, later)
@@ -263,7 +285,10 @@ class _Restoring:
             spares = await find_spare_batches(
                 storage, segment, overlaps.get(segment.segment_id, ())
             )
+            # A copy adds something if there are spare batches, or if any outcome is known.
             copies, copy_adds_something = [], bool(spares) or len(undecided) < len(outcomes)
+            # Final records need removing only from a *linked* segment, which still uses the data of
+            # a segment in the trash. Any other segment is a copy that has left them out already.
             if copy_adds_something or (
                 is_partly_final and await self._work.restore.is_linked(segment)
             ):
@@ -281,8 +306,8 @@ class _Restoring:
     async def _erase_replaced(self, restoration: Restoration) -> None:
         """Erases from the trash the target's segments that were replaced with corrected copies.
 
-        The ids of those that an earlier attempt replaced are unknown. Such a segment is recognised
-        only if the deletion of part of its offsets is final.
+        `_replaced` has only the segments that this attempt replaced. A segment that an earlier
+        attempt replaced is recognised only by its offsets: part of them have a final deletion.
         """
         entries = self._work.entries
 
@@ -331,11 +356,14 @@ class _Restoring:
     ) -> list[range]:
         """Records in metadata the stored segments that form a target partition's log.
 
-        Segments that are redundant or unusable, and that metadata does not know, are deleted.
-        Redundant ones stay if metadata refused any segment. Returns the offsets of each segment of
-        the log.
+        It then deletes the stored segments that the log does not use, unless metadata has a row for
+        them. Those are the unusable segments (`HOLD`), and the redundant ones, whose offsets other
+        segments cover. The redundant segments stay if metadata refused to record any segment.
+
+        Returns the offsets of each segment of the log.
         """
-        # No broker works on the new topic, so a copy that an earlier attempt has started is finished.
+        # `offline` says that no broker works on the target. So a segment that metadata has as
+        # started is from an earlier attempt, and the plan may finish it.
         plans = plan_partition(stored, await self._segments(where), 0, offline=True)
         new = [plan for plan in plans if plan.action in (Action.ADD, Action.FINISH)]
         refused = []
@@ -344,7 +372,8 @@ class _Restoring:
             response = await self._metadata.record_restored_segments(
                 segments=[plan.finished() for plan in page]
             )
-            # A page is recorded whole or not at all, and not if its segments overlap.
+            # Metadata declines a whole page, for example if its segments overlap. They are then
+            # recorded one by one.
             if not response.is_recorded:
                 refused += [plan for plan in page if not await self._add(where.partition, plan)]
             self._attempt.request.done += len(page)
@@ -383,6 +412,7 @@ class _Restoring:
             return []
         kept_start = self._starts.get(partition, pb.KeptRecords()).kept_start_offset
         if restored[0].start < kept_start < min(each.stop for each in segments):
+            # The first segment has records below the kept start, which no restore may return.
             restored, tip = without(restored, [range(kept_start)]), convert.tip_to_pb(where)
             await self._metadata.update_earliest_log_offset(
                 topic_id_partition=tip, offset=kept_start
@@ -404,32 +434,42 @@ class _Restoring:
     ) -> list[str]:
         """Raises a source partition's kept start in the result, and reports what is still missing.
 
-        The new kept start is the first offset that was not restored, which ends the grace period of
-        the restored records below it. Returns a failure message for each range of offsets that the
-        trash owes but has not restored.
+        The source need not keep records that the target has got. So the kept start moves to the end
+        of the first restored range, which ends the grace period of those records.
+
+        The trash *owes* the offsets that a restore should return. Returns a failure message for
+        each range that is owed but was not restored, unless its deletion is final or an operator
+        has accepted its loss.
 
         Args:
             restored: The offsets that the target partition has got, in ascending order.
             untiered: The deleted offsets that are not tiered yet.
         """
+        # Every offset between the first and the last restored one is owed.
         owed = [range(restored[0].start, restored[-1].stop)] if restored else []
         final = _final_offsets(start := self._starts.get(partition))
         if start:
             first_stored = (
                 start.stored_offset if start.HasField("stored_offset") else start.tiered_offset
             )
+            # The first restorable offset that the source still has, in a segment or on a leader.
             first_outside_trash = max(
                 start.kept_start_offset, min(first_stored, start.tiered_offset)
             )
+            # Raising the kept start must not erase deleted records that the source still has and
+            # the target lacks. Either the restored range begins no later than those records, or
+            # there are no such records.
             if restored and (
                 restored[0].start <= first_outside_trash
                 or first_outside_trash >= start.log_start_offset
             ):
+                # The first restored range, joined with the adjacent offsets that are final.
                 settled = next(
                     each for each in merged([*restored, *final]) if restored[0].start in each
                 )
                 self._result.kept_starts.add(partition=start.partition, offset=settled.stop)
-            # The time is 0 if the topic has no trash or the partition is deleted.
+            # The deleted offsets up to the log start are owed too, unless the topic has no trash or
+            # the partition is deleted. `kept_until_ms` is 0 in those two cases.
             if start.kept_until_ms:
                 first_owed = (
                     start.owed_offset if start.HasField("owed_offset") else first_outside_trash
@@ -439,6 +479,7 @@ class _Restoring:
         gaps = (each for each in self._restore.accepted if each.partition == partition)
         accepted = [range(each.start_offset, each.end_offset) for each in gaps]
         missing = merged(without(owed, [*restored, *accepted, *final]))
+        # The message blames tiering only if the restore waited for it, as it does not for Kafka.
         awaited = () if self._restore.target.kafka_cluster_id else untiered
         return [failure(partition, e, _UNTIERED if e[-1] in awaited else _GONE) for e in missing]
 

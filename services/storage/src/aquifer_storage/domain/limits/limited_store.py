@@ -58,8 +58,8 @@ class LimitedObjectStore:
     ) -> AsyncGenerator[bytes]:
         """Yields adjacent ranges of an object, holding one permit for all of them.
 
-        Releasing the permit between ranges could deadlock with requests that wait for this read's
-        connection.
+        The read keeps its connection between ranges. If it released its permit there, a request
+        that waits for a connection could take the permit, and the two would deadlock.
         """
         async with (
             self._gate.request(),

@@ -70,9 +70,13 @@ class PartBudget:
         spare_s: float = _SPARE_S,
     ) -> None:
         self._capacity_bytes = capacity_bytes
+        # How many more bytes `try_reserve` may grant. It falls with each reservation.
         self._reservable_bytes = reservable_bytes
+        # The most that all callers of `hold` may be charged together.
         self._holdable_bytes = holdable_bytes
+        # How long the spares are kept once the budget is idle.
         self._spare_s = spare_s
+        # `_total` counts buffers, holds and reservations. `_held` counts only the holds.
         self._total = WeightedSemaphore(capacity_bytes)
         self._held = WeightedSemaphore(holdable_bytes)
         self._spare: list[_Memory] = []
@@ -115,9 +119,9 @@ class PartBudget:
     async def hold(self, size_bytes: int) -> AsyncIterator[None]:
         """Charges the budget, during the block, for memory other than buffers.
 
-        Requests for buffers are served first. All holds together get at most `holdable_bytes`,
-        because a holder may wait for a buffer, which must fit into the rest of the budget. A larger
-        request is charged `holdable_bytes` and runs alone.
+        It waits for room, and lets requests for buffers go first. A caller may need a buffer during
+        the block, so holds must not fill the budget: together they get at most `holdable_bytes`. A
+        single hold above that size is charged `holdable_bytes`, and so excludes all other holds.
         """
         weight = min(size_bytes, self._holdable_bytes)
         try:

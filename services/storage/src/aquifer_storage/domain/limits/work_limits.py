@@ -81,9 +81,10 @@ class WorkGate:
         A cancelled caller is not charged: attempts that time out would otherwise delay all
         later requests indefinitely.
         """
-        if self._bytes is None:
+        if self._bytes is None:  # No limit was ever set.
             return
         async with self._lock:
+            # Sleep until the token bucket allows more bytes, but wake early if the limit changes.
             while delay_s := self._bytes.delay_s():
                 self._changed.clear()
                 with suppress(TimeoutError):

@@ -64,6 +64,7 @@ class BulkDeleter:
             PreconditionError: The service may not change the store at all.
         """
         gone: set[str] = set()
+        # Try bulk requests first. Each key that they leave then gets a request of its own.
         if len(keys) > 1:
             size = self.bulk_keys
             groups = (self.delete_in_bulk(keys[at : at + size]) for at in range(0, len(keys), size))
@@ -123,7 +124,7 @@ class BulkDeleter:
             try:
                 await asyncio.wait([task], timeout=patience_s)
             finally:
-                is_late = task.cancel()
+                is_late = task.cancel()  # `cancel` returns False if the task has already ended.
         if is_late:
             raise RemoteStorageUnavailableError(
                 f"the store did not carry out the deletion within {patience_s:g} s"

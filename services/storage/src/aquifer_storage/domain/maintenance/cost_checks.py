@@ -34,7 +34,8 @@ async def _write_latency(context: CheckContext) -> str:
         began_s = context.clock.monotonic_s()
         await context.objects.put(context.key(str(number)), bytes(1000))
         durations_ms.append(1000 * (context.clock.monotonic_s() - began_s))
-    message = f"a small PUT takes {(median_ms := median(durations_ms)):.1f} ms"
+    median_ms = median(durations_ms)
+    message = f"a small PUT takes {median_ms:.1f} ms"
     if not context.is_self_hosted or median_ms > _NEAR_MS:
         return message
     return (
@@ -75,6 +76,7 @@ async def _is_off(surcharge: Surcharge, name: str, context: CheckContext) -> str
     # A text if the setting is on, "" if it is off, and None if it is unknown.
     description = settings.get(surcharge, "")
     if surcharge is Surcharge.REPLICATION and not description:
+        # This check also covers `REDUNDANCY`, the provider's own copies in another region.
         description = settings.get(Surcharge.REDUNDANCY, description)
     if description:
         raise CheckFailedError(description)

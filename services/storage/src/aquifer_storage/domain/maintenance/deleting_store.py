@@ -52,7 +52,9 @@ class DeletingStore(LimitedObjectStore):
             gather_s=self.gather_s,
         )
         self._clock = clock
+        # The number of `delete` calls in progress.
         self._callers = 0
+        # Until this time, deletions wait for others to share a request; see `gather_s`.
         self._busy_until_s = -math.inf
 
     def gather_s(self) -> float:
@@ -71,10 +73,12 @@ class DeletingStore(LimitedObjectStore):
         """
         self._callers += 1
         if self._callers >= _BUSY_CALLERS:
+            # With this many callers, it pays to wait briefly and gather fuller requests.
             self._busy_until_s = self._clock.monotonic_s() + _BUSY_FOR_S
         try:
             for key in keys:
-                if not await self._batches.answer(key):
+                is_gone = await self._batches.answer(key)
+                if not is_gone:
                     await super().delete([key])
         finally:
             self._callers -= 1

@@ -48,6 +48,7 @@ def _scan(data: memoryview) -> tuple[int, LastBatch | None]:
     position, last = 0, None
     while position < len(data):
         if frame := first_frame(data[position:]):
+            # A compressed chunk starts here. Its content must consist of whole batches.
             stored_bytes, content = frame
             passed_bytes, found = _scan(memoryview(content))
             if passed_bytes != len(content) or found is None:

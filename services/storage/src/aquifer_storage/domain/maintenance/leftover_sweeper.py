@@ -81,9 +81,13 @@ class LeftoverSweeper:
         older_than_s: float,
         metadata: MetadataView | None = None,
     ) -> None:
-        """`older_than_s` must be at least twice the copy timeout.
+        """Creates a sweeper.
 
-        `metadata` protects live segments whose manifest was lost.
+        Args:
+            older_than_s: The age from which objects without a manifest are leftovers. It must be at
+                least twice the copy timeout.
+            metadata: Is asked before data is deleted, to protect live segments whose manifest was
+                lost.
         """
         self._metadata = metadata
         self._objects = objects
@@ -91,7 +95,8 @@ class LeftoverSweeper:
         self._keys = keys
         self._manifests = ManifestStore(objects, keys, cache_bytes=1)
         self._older_than_s = older_than_s
-        # Each log's last batch, by key and size. Data that must stay is met again in every sweep.
+        # (key, size) of a `.log` object -> its last batch. Without this cache, every sweep would
+        # read the objects that must stay again.
         self._ends: LRUCache[tuple[str, int], LastBatch | None] = LRUCache(_REMEMBERED_ENDS)
 
     async def sweep(self) -> int:
@@ -108,6 +113,7 @@ class LeftoverSweeper:
             logger.warning("leftovers_not_swept", reason="the store does not report its time")
             return 0
         cutoff_ms = now_ms - int(self._older_than_s * 1000)
+        # `unproven` counts the objects that stay because nothing proves that they are ours.
         swept = unproven = 0
         examples: list[str] = []
         failure: AquiferError | None = None
@@ -139,10 +145,16 @@ class LeftoverSweeper:
     ) -> None:
         """Deletes a partition's leftover data, whatever its age.
 
-        A segment's data is deleted if it is ours and not in the trash, metadata does not know the
-        segment or has finished deleting it, and other segments have its offsets. A marker is
-        written first. It stays for `sweep` to delete, because it makes late writes fail. A failed
-        deletion is raised after the other deletions were tried.
+        The data of a segment without a manifest is deleted if all of these hold:
+
+        - The segment is not in the trash.
+        - Metadata does not know the segment, or has finished deleting it.
+        - The objects are ours.
+        - The data is not needed, because other segments have its offsets.
+        - A marker could be written (`abandon`), which makes a late copy of the segment fail.
+
+        The marker stays until `sweep` deletes it. A failed deletion is raised after the other
+        deletions were tried.
 
         Args:
             repair_pins: Makes sure that the trash protects the data which restored segments use.
@@ -183,6 +195,7 @@ class LeftoverSweeper:
         """Returns whether all data objects have our stamp, or else our marker is beside them."""
         for key in group.listed_keys:
             if key != group.keys.manifest and not await self._objects.is_stamped(key):
+                # This object has no stamp, so only our marker can prove that the group is ours.
                 return group.manifest_bytes is not None and await self._manifest_check_passes(
                     group, has_our_manifest(self._objects, group.keys)
                 )
@@ -231,14 +244,17 @@ class LeftoverSweeper:
     async def _is_needed(self, group: _Group) -> bool:
         """Returns whether metadata may still need a segment's data, although it has no manifest.
 
-        The data is needed if metadata has the segment as finished, or does not know the segment and
-        may lack its records. A replica of the bucket can get the data long before the manifest.
+        If metadata knows the segment, the data is needed only if the copy is recorded as finished.
+        If metadata does not know the segment, the data is needed if it may be the only copy of some
+        records. That can happen in a replica of the bucket, which may get a segment's data long
+        before its manifest.
         """
         if self._metadata is None:
             return False
         keys, segment_id = group.keys, self._keys.segment_id_of(group.keys)
         if (state := await self._metadata.state_of(segment_id)) is not None:
             return state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+        # The key gives the start offset, but only the data's last batch gives the end offset.
         if (key_and_size := (keys.log, group.log_bytes)) not in self._ends:
             try:
                 self._ends[key_and_size] = await find_last_batch(self._objects, *key_and_size)

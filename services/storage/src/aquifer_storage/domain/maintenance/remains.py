@@ -56,9 +56,9 @@ class Remains:
     async def delete(self, partition: TopicIdPartition) -> None:
         """Deletes this cluster's segments of a partition, except those in the trash.
 
-        It does nothing unless metadata confirms that the topic is deleted for good. That check is
-        needed because the partitions of a topic that has disabled tiering are deleted too, and may
-        have new segments by now.
+        It does nothing unless metadata confirms that the topic is deleted for good. A partition's
+        remote data is also deleted when its topic disables tiering. That topic lives on, and may
+        have new segments by now, which must stay.
         """
         await self._storage.require_identity()
         # `delete_segment` spares the objects of other programs, and data that a restored topic uses.
@@ -86,6 +86,7 @@ class Remains:
         without_manifest: list[RemoteLogSegmentMetadata] = []
         async for segment_keys in self._outside_trash(partition):
             segment = _stand_in_metadata(self._keys, segment_keys)
+            # All segments have the same topic, so metadata is asked only about the first.
             disposal = disposal or await self._ask(segment.segment_id)
             if not disposal.is_topic_erased:
                 return
@@ -104,12 +105,10 @@ class Remains:
                 yield segment
             else:
                 may_have_other_owners = True
-        if (
-            disposal
-            and without_manifest
-            and not may_have_other_owners
-            and await self._clusters.ids() <= {disposal.cluster_id}
-        ):
+        if not disposal or not without_manifest or may_have_other_owners:
+            return
+        store_has_no_other_cluster = await self._clusters.ids() <= {disposal.cluster_id}
+        if store_has_no_other_cluster:
             for segment in without_manifest:
                 yield segment
 
@@ -120,7 +119,8 @@ class Remains:
         async for listed in self._objects.list_objects(self._keys.prefix + folder):
             # A segment's objects share a base key and are adjacent in the listing.
             if (base := self._keys.base_of(listed.key)) and base != previous:
-                # Without its pin, data that a restored segment uses would not count as trash.
+                # A pin in the trash protects deleted data that a restored segment still uses. Add
+                # any missing pins first, or `in_trash` would not find that data.
                 await self._purge.repair_pins()
                 previous, found = base, keys_of_base(base)
                 if not await in_trash.has(found):
@@ -134,11 +134,10 @@ def _is_of(manifest: Manifest, cluster_id: str) -> bool:
     does not count, because Apache Kafka may list its segments elsewhere.
     """
     owner = manifest.owner
-    return (
-        owner is not None
-        and owner.cluster_id == cluster_id
-        and not (owner.external and manifest.origin is None)
-    )
+    if owner is None or owner.cluster_id != cluster_id:
+        return False
+    is_written_by_kafka = owner.external and manifest.origin is None
+    return not is_written_by_kafka
 
 
 def _stand_in_metadata(keys: ObjectKeys, found: SegmentKeys) -> RemoteLogSegmentMetadata:

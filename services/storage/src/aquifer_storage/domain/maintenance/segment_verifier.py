@@ -94,8 +94,8 @@ class SegmentVerifier:
     ) -> tuple[bytes, list[VerifyFinding]]:
         """Reads the bundle and checks each of its parts. Returns its bytes and the findings."""
         manifest = stored.manifest
-        bundle = manifest.bundle
-        if bundle is None and not manifest.bundle_bytes:
+        bundle = manifest.bundle  # None unless the bundle is inside the manifest.
+        if bundle is None and not manifest.bundle_bytes:  # The segment has no bundle at all.
             return b"", []
         if bundle is None:
             try:
@@ -113,7 +113,7 @@ class SegmentVerifier:
             data = bundle[location.position : location.position + location.size_bytes]
             try:
                 data = await self._threads.run(opened_part, transform, part, location, data)
-                if part is BundlePart.REMOTE_LOG_INDEX:
+                if part is BundlePart.REMOTE_LOG_INDEX:  # This part is the chunk table.
                     parse_table(manifest.data_metadata, data)
             except CorruptDataError as error:
                 findings.append(_finding(INDEXES_PART, error.message, position=location.position))
@@ -150,7 +150,8 @@ class SegmentVerifier:
                     finding = await self._threads.run(
                         self._check, segment, next(remaining_numbers), data, digest
                     )
-                    findings += [finding] if finding is not None else []
+                    if finding is not None:
+                        findings.append(finding)
             all_chunks_intact = all_chunks_intact and not findings
             yield read_bytes, tuple(findings)
         if all_chunks_intact and digest.hexdigest() != manifest.log.sha256:

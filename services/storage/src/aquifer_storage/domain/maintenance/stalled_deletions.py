@@ -45,7 +45,8 @@ class StalledDeletions:
         self._delete = delete
         self._clock = clock
         self._min_age_ms = int(min_age_s * 1000)
-        # The result of `delete` for each segment that is still listed, so that it is called once.
+        # Stalled segment -> whether `delete` found objects of ours. A segment can stay stalled for
+        # days, and this keeps `delete` from being called for it in every run.
         self._was_ours: dict[RemoteLogSegmentId, bool] = {}
         self._deletions = asyncio.Semaphore(_SEGMENTS_AT_ONCE)
         self._writes = asyncio.Semaphore(_WRITES_AT_ONCE)
@@ -60,8 +61,10 @@ class StalledDeletions:
             page.append(segment)
             is_page_full = len(page) == DELETED_SEGMENTS.most
             if is_page_full:
+                # Remember the page's error, if any, and begin a new page.
                 failure, page = await self._finish_page(page) or failure, []
         failure = await self._finish_page(page) or failure
+        # Forget the results for segments whose deletion is not stalled any more.
         self._was_ours = {key: value for key, value in self._was_ours.items() if key in listed}
         if failure is not None:
             raise failure
@@ -80,8 +83,9 @@ class StalledDeletions:
     async def _finish_partition(self, segments: Sequence[RemoteLogSegmentMetadata]) -> None:
         """Deletes the objects of one partition's segments, and records the deletions as finished.
 
-        A segment without objects of ours may be another plugin's, so its deletion is recorded only
-        after `_KEEP_ENTRY_MS`. If one deletion fails, the completed ones are still recorded.
+        A segment without objects of ours may belong to another tiered storage plugin, where Kafka
+        needs its metadata to retry. So its deletion is recorded only after `_KEEP_ENTRY_MS`. If one
+        deletion fails, the completed ones are still recorded.
         """
         done: list[RemoteLogSegmentMetadata] = []
 

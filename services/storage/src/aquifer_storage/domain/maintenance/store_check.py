@@ -175,10 +175,11 @@ class StoreCheck:
     async def _check(
         self, check: Check, context: CheckContext, number: int, total: int
     ) -> CheckResult:
-        """Runs one check within its deadline, and returns its result as number `number` of `total`.
+        """Runs one check within its deadline, and returns its result, numbered `number` of `total`.
 
-        An error makes the outcome FAILED if the feature is required (`check.without` is None), and
-        DEGRADED otherwise. A timeout is always FAILED.
+        `check.without` describes the cost of lacking an optional feature, and is None for a
+        required feature. An error makes the outcome DEGRADED for an optional feature, and FAILED
+        for a required one. A timeout is always FAILED.
         """
         deadline_s = check.deadlines * self._deadline_s
         began_s = self._clock.monotonic_s()
@@ -198,6 +199,11 @@ class StoreCheck:
             message = f"{message}; {check.without}"
         elif outcome is Outcome.FAILED and check.on_failure is not None:
             message = f"{message}; {check.on_failure}"
+        # If the check reads a bucket setting that keeps deleted objects, such as versioning, the
+        # result describes that setting. `context.surcharges` has one item once the settings are read.
+        keeping: str | None = None
+        if check.keeps and context.surcharges:
+            keeping = context.surcharges[0].get(check.keeps, "")
         return CheckResult(
             name=check.name,
             outcome=outcome,
@@ -206,9 +212,7 @@ class StoreCheck:
             number=number,
             total=total,
             is_unverified=is_unverified,
-            keeping=context.surcharges[0].get(check.keeps, "")
-            if check.keeps and context.surcharges
-            else None,
+            keeping=keeping,
         )
 
 
@@ -224,7 +228,7 @@ async def _reachable(context: CheckContext) -> str:
 
 
 async def _clean_up(context: CheckContext) -> str:
-    """Delete the objects of this run, and of runs that ended without doing so."""
+    """Deletes the test objects of this run, and those left by runs that began over an hour ago."""
     oldest_ms = context.clock.now_ms() - _LEFTOVER_MS
     keys = [
         listed.key

@@ -111,24 +111,28 @@ async def _checksums(context: CheckContext) -> str:
 async def _lifecycle(context: CheckContext) -> str:
     """Checks that no lifecycle rule of the bucket expires or archives Aquifer's objects.
 
-    A rule applies if its prefix covers Aquifer's whole key prefix, or lies within that prefix and
-    may be the start of one of Aquifer's keys.
+    A rule applies only to the keys that begin with the rule's prefix. With the key prefix "prod/",
+    a rule for "pro" matches all of Aquifer's objects, and a rule for "prod/wal/" matches some.
     """
-    await context.objects.put(key := context.key("o"), b"1")
-    if (rules := await context.tested.lifecycle_rules(key)) is None:
+    # A new object's headers can reveal a rule that the credentials may not read.
+    key = context.key("o")
+    await context.objects.put(key, b"1")
+    rules = await context.tested.lifecycle_rules(key)
+    if rules is None:
         raise UnverifiedError(
             "the back end or its credentials cannot read the lifecycle rules;"
             " make sure that none expires or archives current objects"
         )
     key_prefix = context.key_prefix
+
+    def matches_our_keys(rule_prefix: str) -> bool:
+        if key_prefix.startswith(rule_prefix):
+            return True
+        is_below_key_prefix = rule_prefix.startswith(key_prefix)
+        return is_below_key_prefix and may_begin_key(rule_prefix.removeprefix(key_prefix))
+
     harmful_rules = dict.fromkeys(
-        rule.description
-        for rule in rules
-        if key_prefix.startswith(rule.prefix)
-        or (
-            rule.prefix.startswith(key_prefix)
-            and may_begin_key(rule.prefix.removeprefix(key_prefix))
-        )
+        rule.description for rule in rules if matches_our_keys(rule.prefix)
     )
     _expect(
         not harmful_rules,
@@ -192,6 +196,7 @@ async def _damaged_bodies(context: CheckContext) -> str:
 
     That matters because brokers delete their local segment once it is stored.
     """
+    # A correct write comes first, from which the adapter learns which checksum the store supports.
     await context.objects.put(context.key("o"), b"sound")
     _expect(
         await context.tested.refuses_damage(context.key("damaged")),
@@ -385,6 +390,7 @@ async def _object_ages(context: CheckContext) -> str:
 
 
 async def _deletion(context: CheckContext) -> str:
+    """Checks that a deletion removes only the named objects, and ignores those that are missing."""
     keys = [context.key(name) for name in ("a", "b", "c")]
     for key in keys:
         await context.objects.put(key, b"1")
@@ -399,7 +405,12 @@ async def _deletion(context: CheckContext) -> str:
 
 
 async def _clock(context: CheckContext) -> str:
-    """Checks the skew between the store's clock and ours, taken at the middle of the request."""
+    """Checks the skew between the store's clock and this process's clock.
+
+    The store's time is compared with the local time halfway through the request. A skew above
+    `_SKEW_NOTED_MS` fails the check. From `_SKEW_REFUSED_MS`, the message also says that the store
+    rejects requests.
+    """
     before_ms = context.clock.now_ms()
     store_ms = await context.tested.store_time_ms()
     after_ms = context.clock.now_ms()

@@ -58,7 +58,14 @@ class StoreIdentity:
         owner: ClusterOwner | None = None,
         read_only: bool = False,
     ) -> None:
-        """`address` tells stores with the same `location` apart, as far as the settings can."""
+        """Creates the check. Nothing is compared until `refresh` or `require` is called.
+
+        Args:
+            location: The store's bucket or directory and its key prefix, as a URL.
+            address: The store's endpoint or account. Two stores can have the same `location`, and
+                this helps to tell them apart.
+            read_only: Write nothing to the store.
+        """
         self._places = StorePlaces(objects, keys.prefix, address)
         self._sampler = StoreSampler(objects, keys, metadata)
         self.owner = owner
@@ -68,7 +75,7 @@ class StoreIdentity:
         self._location = location
         self._marker = keys.prefix + _MARKER
         self._lock = asyncio.Lock()
-        self._has_result = False
+        self._has_result = False  # Whether a comparison has been completed.
         self.mismatch: str | None = None
 
     @property
@@ -106,6 +113,7 @@ class StoreIdentity:
         """
         async with self._lock:
             mismatch = await self._compare()
+            # Log only when a store that was right turns wrong.
             if mismatch and not self.mismatch and self._has_result:
                 logger.error("store_mismatch", error=mismatch)
             self.mismatch, self._has_result = mismatch, True
@@ -113,9 +121,10 @@ class StoreIdentity:
     async def _compare(self) -> str | None:
         """Returns the cause and remedy if this is the wrong store, and None if it is the right one.
 
-        A store that is accepted gets a marker if it has none. At the first comparison, after a
-        mismatch, or while metadata has no store id, the store is also sampled and the binding is
-        updated.
+        It compares the id in the store's marker with metadata's binding, and creates the marker if
+        an acceptable store has none. If the process is starting, or the binding has another
+        location, the store must also have a sample of the newest objects. A starting process then
+        binds metadata to this store.
         """
         bound = await self._metadata.binding()
         if not self._has_result:
@@ -128,13 +137,13 @@ class StoreIdentity:
             return self._explain(f"{error.message} (restore or delete that object)")
         if cause := await self._refusal(bound, store_id):
             return self._explain(cause)
-        if store_id is None and self._read_only:
+        if store_id is None and self._read_only:  # A read-only service cannot create the marker.
             return None
         # Only a starting process records that the store has moved. A process that still runs on
         # the old copy must not undo that.
-        is_starting = (
-            bound is None or not bound.store_id or not self._has_result or bool(self.mismatch)
-        )
+        was_accepted_last_time = self._has_result and not self.mismatch
+        metadata_has_store_id = bound is not None and bool(bound.store_id)
+        is_starting = not (was_accepted_last_time and metadata_has_store_id)
         store_id = store_id or await self._create_id(bound)
         is_elsewhere = bound is not None and bound.location != self._location
         if (is_starting or is_elsewhere) and (cause := await self._incompleteness(bound)):
@@ -148,9 +157,10 @@ class StoreIdentity:
     async def _refusal(self, bound: StoreBinding | None, store_id: str | None) -> str | None:
         """Returns why this store cannot be the one that metadata describes, or None if it can.
 
-        Without a binding, the store must not lack all the newest segments. A binding without a
-        store id comes from `aquifer store adopt`, and its location must match. Otherwise the ids
-        must match.
+        - If metadata has no binding, the store is refused if it lacks all the newest segments.
+        - If the binding has no store id, an operator has run `aquifer store adopt`. The store is
+          refused unless it is at the adopted location.
+        - Otherwise the store is refused unless its marker has the binding's store id.
 
         Args:
             bound: Metadata's binding, if there is one.
@@ -171,21 +181,27 @@ class StoreIdentity:
     async def _incompleteness(self, bound: StoreBinding | None) -> str | None:
         """Looks for the newest objects, and returns why the store is incomplete, or None.
 
-        A store that has moved must have the whole sample, apart from objects that it was already
-        known to lack. A store that has not moved is refused only if it has nothing of the sample,
-        because a lost object must not keep the service from starting. If the sample passes, the
-        current place is recorded as accepted.
+        A store has *moved* if it is at another location than the bound one, or at a place that was
+        never accepted. A moved store may be an unfinished copy, so it must have the whole sample,
+        apart from objects that it was already known to lack.
+
+        A store that has not moved is refused only if it has nothing of the sample, because a lost
+        object must not keep the service from starting.
+
+        If the store passes, the current place is recorded as accepted.
         """
-        recorded, current_place = await self._places.read(), await self._places.here(self._marker)
+        recorded = await self._places.read()
+        current_place = await self._places.here(self._marker)
         bound_location = bound.location if bound and bound.store_id else None
         # If no place is recorded yet, only a different location counts as a move.
+        is_new_place = bool(recorded.accepted) and current_place not in recorded.accepted
         has_moved = bound_location is not None and (
-            bound_location != self._location
-            or current_place not in (recorded.accepted or (current_place,))
+            bound_location != self._location or is_new_place
         )
         try:
             segments, wal_files = await self._sampler.segments(), await self._sampler.wal_files()
         except AquiferError as error:
+            # Only a store that was accepted at this place before may go without a sample.
             if has_moved or current_place not in recorded.accepted:
                 raise
             logger.warning("store_not_sampled", error=error.message)
@@ -194,9 +210,9 @@ class StoreIdentity:
         newly_missing = [key for key in missing if key not in recorded.lacking]
         if newly_missing and has_moved:
             return f"it is an incomplete copy of {bound_location} that lacks {newly_missing[0]}"
-        looks_empty = (
-            bound_location and len(newly_missing) > 1 and not segments.found and not wal_files.found
-        )
+        has_none_of_sample = not segments.found and not wal_files.found
+        # A single missing object may simply be lost.
+        looks_empty = bound_location and has_none_of_sample and len(newly_missing) > 1
         if looks_empty:
             # A store that has later segments is not empty; the database may be an old backup.
             for key in segments.missing:
@@ -209,11 +225,9 @@ class StoreIdentity:
             logger.warning(
                 "store_lacks_objects", objects=len(newly_missing), example=newly_missing[0]
             )
-        accepted = (
-            recorded.accepted
-            if current_place in recorded.accepted
-            else (current_place, *recorded.accepted)
-        )
+        accepted = recorded.accepted
+        if current_place not in accepted:
+            accepted = (current_place, *accepted)
         places = Places(accepted=accepted[:MAX_PLACES], lacking=missing)
         if places != recorded and not self._read_only:
             await self._places.write(places)

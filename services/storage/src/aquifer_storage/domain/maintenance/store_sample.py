@@ -49,13 +49,15 @@ class StoreSampler:
             key for keys in sampled.values() for key in (keys.manifest, keys.log)
         )
         for keys in sampled.values():
-            if keys.log in absent and keys.manifest not in absent and await self._is_restored(keys):
+            lacks_only_log = keys.log in absent and keys.manifest not in absent
+            if lacks_only_log and await self._is_restored(keys):
                 absent.remove(keys.log)
         absent_key_by_segment = {
             segment_id: keys.manifest if keys.manifest in absent else keys.log
             for segment_id, keys in sampled.items()
             if absent & {keys.manifest, keys.log}
         }
+        # Metadata is asked again, so that a segment that was deleted meanwhile is not reported.
         missing = [
             key
             for segment_id, key in absent_key_by_segment.items()
@@ -76,9 +78,11 @@ class StoreSampler:
     async def has_reached(self, segment_key: str) -> bool:
         """Returns whether the store has an object of this segment or of a later one in its partition.
 
-        The store has only later segments when the database is an old backup.
+        If the database is an old backup, its newest segments may have expired, and the store then
+        has only later ones. A partition's keys sort by start offset.
         """
-        folder, base = segment_key.rpartition("/")[0] + "/", segment_key.rpartition(".")[0]
+        folder = segment_key.rpartition("/")[0] + "/"
+        base = segment_key.rpartition(".")[0]  # The key without its suffix.
         async for info in self._objects.list_objects(folder):
             if info.key >= base:
                 return True
@@ -90,10 +94,9 @@ class StoreSampler:
         Such a segment uses the log object of the deleted segment, which has another key.
         """
         with suppress(RemoteResourceNotFoundError, CorruptSegmentError):
-            log = (
-                await ManifestStore(self._objects, self._keys, cache_bytes=1).read(keys)
-            ).keys.log
-            return log != keys.log and not await self._absent([log])
+            stored = await ManifestStore(self._objects, self._keys, cache_bytes=1).read(keys)
+            actual_log_key = stored.keys.log
+            return actual_log_key != keys.log and not await self._absent([actual_log_key])
         return False
 
     async def _wal_keys(self) -> list[str]:

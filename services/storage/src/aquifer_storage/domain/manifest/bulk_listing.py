@@ -34,13 +34,15 @@ class BulkListing:
             CorruptSegmentError: Some manifests are corrupt. It is raised after the others were
                 yielded.
         """
-        if self._is_busy:
+        if self._is_busy:  # Another listing has the extra connections.
             async with aclosing(self._manifests.list(prefix)) as listing:
                 async for stored in listing:
                     yield stored
             return
-        objects, self._is_busy = self._open_store(), True
+        objects = self._open_store()
+        self._is_busy = True
         try:
+            # The shared client lists the keys, and the extra client reads the manifests.
             reader = ManifestStore(objects, self._keys, cache_bytes=1)
             async with aclosing(self._manifests.list(prefix, reader, _AHEAD)) as listing:
                 async for stored in listing:

@@ -60,11 +60,14 @@ def encode_manifest(manifest: Manifest) -> bytes:
     """
     log = manifest.log
     bundle = manifest.bundle
-    version = _WITHOUT_BUNDLE if bundle is None else _WITH_BUNDLE
-    if manifest.metadata.is_compacted:
+    if manifest.origin:
+        version = _RESTORED
+    elif manifest.metadata.is_compacted:
         version = _COMPACTED
+    else:
+        version = _WITHOUT_BUNDLE if bundle is None else _WITH_BUNDLE
     document: dict[str, object] = {
-        "format_version": _RESTORED if manifest.origin else version,
+        "format_version": version,
         "writer_version": manifest.writer_version,
         "metadata": _metadata_document(manifest.metadata),
         "log": {
@@ -140,8 +143,8 @@ def decode_manifest(data: bytes, key: str) -> Manifest | None:
         PreconditionError: a newer version wrote it.
     """
     fields = JsonFields.parse(data, f"manifest {key}")
-    # Marks and older manifests have no checksum, and end with a known field. Any other last field
-    # may be a checksum whose name is damaged.
+    # Only marks and older manifests may lack a checksum, and each of those ends with a known
+    # field. Any other last field may be a checksum whose name is damaged.
     if fields.has(_CHECKSUM):
         if not _is_intact(data, fields.sha256(_CHECKSUM)):
             raise CorruptSegmentError(f"manifest {key} does not match its checksum")
@@ -160,6 +163,7 @@ def decode_manifest(data: bytes, key: str) -> Manifest | None:
         return None
     try:
         parts = _decode_parts(fields.fields("indexes"))
+        # Version 1 never has the bundle inside, version 2 always has, and later versions may have.
         has_bundle = version == _WITH_BUNDLE or (version >= _COMPACTED and fields.has(_BUNDLE))
         return Manifest(
             metadata=_decode_metadata(fields.fields("metadata")),
@@ -292,6 +296,7 @@ def _decode_parts(fields: JsonFields) -> dict[BundlePart, PartLocation]:
 
 def _decode_bundle(fields: JsonFields, parts: Mapping[BundlePart, PartLocation]) -> bytes:
     """Returns the bundle that is inside a manifest, after checking that every part fits in it."""
+    # Only manifests of the first format may lack a checksum, and they have no bundle inside.
     if not fields.has(_CHECKSUM):
         raise CorruptSegmentError(f"{fields.where} has no checksum")
     bundle = fields.base64(_BUNDLE)

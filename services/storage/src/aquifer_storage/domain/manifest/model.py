@@ -108,14 +108,16 @@ class Manifest:
 
     @property
     def custom_metadata(self) -> bytes | None:
-        """The value for Kafka's custom segment metadata, which spares readers the manifest.
+        """The value for Kafka's custom segment metadata, with which readers can skip the manifest.
 
-        It is the remote log index itself if the bundle is inline, and otherwise the location of
-        that index. It is None if readers need the manifest anyway, as for an encrypted or restored
-        segment.
+        If the bundle is inside the manifest, the value is the remote log index itself, provided
+        that it fits. Otherwise the value is the location of that index in the bundle's object.
         """
         index = self.parts.get(BundlePart.REMOTE_LOG_INDEX)
-        if index is None or not index.size_bytes or self.encryption is not None or self.origin:
+        if index is None or not index.size_bytes:
+            return None
+        # Readers of an encrypted or a restored segment need the manifest anyway.
+        if self.encryption is not None or self.origin:
             return None
         if self.bundle is not None:
             return self._chunks(self.bundle[index.position : index.position + index.size_bytes])

@@ -171,18 +171,19 @@ class ManifestStore:
         return bool(written)
 
     async def abandon(self, keys: SegmentKeys, reason: str) -> bool:
-        """Write a marker at the manifest's key, which fails every copy of the segment until it is deleted.
+        """Marks a segment's copy as failed, by writing a marker where its manifest would go.
+
+        While the marker exists, no copy of the segment can write a manifest, so every copy fails.
 
         Returns:
-            Whether a marker exists; false if a copy has succeeded.
+            True if this call or an earlier one wrote the marker. False if a copy has succeeded.
 
         Raises:
             RemoteResourceNotFoundError: the existing manifest was just deleted.
             CorruptSegmentError: it is corrupt.
         """
-        if await self._objects.size_bytes(keys.manifest) is None and await self._objects.create(
-            keys.manifest, encode_abandoned(reason)
-        ):
+        is_key_free = await self._objects.size_bytes(keys.manifest) is None
+        if is_key_free and await self._objects.create(keys.manifest, encode_abandoned(reason)):
             return True
         return await self.is_abandoned(keys)
 
@@ -227,8 +228,10 @@ class ManifestStore:
     ) -> AsyncGenerator[StoredManifest]:
         """Yields every manifest whose key begins with a prefix, in the order of keys.
 
-        This instance lists the keys. If `reader` is given, that instance reads the manifests,
-        `at_once` at a time.
+        Args:
+            reader: Another instance for the same store, which reads the manifests over its own
+                connections. This instance then only lists the keys.
+            at_once: How many manifests are read concurrently.
 
         Raises:
             CorruptSegmentError: Some manifests are corrupt. It is raised after the others were
@@ -250,13 +253,14 @@ class ManifestStore:
     async def restored(self) -> AsyncGenerator[StoredManifest]:
         """Yields the manifests of segments that were restored from the trash.
 
-        Such a segment uses the data objects of its *origin*, the deleted segment. So this lists the
-        whole store, but reads only manifests that have no log beside them.
+        A restored segment has no log of its own: it uses the data objects of its *origin*, the
+        deleted segment. So this lists the whole store, but reads only manifests without a log.
         """
         without_log = (
             (key, sizes)
             async for key, sizes in self._listed("")
-            # `sizes` can include another segment's objects, so it need not be empty.
+            # `sizes` maps the keys listed just before the manifest to their sizes. They can be
+            # another segment's, so look for this segment's own log.
             if keys_of_manifest(key).log not in sizes
         )
         async with aclosing(in_order(without_log, self._read_listed, _READS_AT_ONCE)) as reads:
@@ -283,9 +287,10 @@ class ManifestStore:
         return self._keys.of(stored.manifest.metadata).manifest == stored.keys.manifest
 
     async def _listed(self, prefix: str) -> AsyncIterator[_Listed]:
-        """Yields each manifest's key, with the sizes of the objects listed since the previous one.
+        """Yields each manifest's key, with a map from key to size for the segment's data objects.
 
-        A segment's data objects sort right before its manifest, so their sizes are among those.
+        A segment's data objects sort right before its manifest. So the map simply has all data
+        objects listed since the previous manifest, which can include those of a failed copy.
         """
         sizes: dict[str, int] = {}
         async for listed in self._objects.list_objects(self._keys.prefix + prefix):

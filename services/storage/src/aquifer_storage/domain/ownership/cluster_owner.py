@@ -59,18 +59,26 @@ class ClusterOwner:
         self._clock = clock
         self._interval_s = interval_s
         self._clusters = clusters
+        # The name of this process when it is the record's holder.
         self._id = str(KafkaUuid.random())
         self._lock = asyncio.Lock()
+        # Whether `refresh` has compared the record with metadata at least once.
         self._has_result = False
+        # Metadata's last answer about the cluster: its id, its version, and whether it is running.
         self._state: OwnerState | None = None
         # The id of the cluster whose record names this process as its holder.
         self._held: str | None = None
+        # After this time, the record must be read again before a write is permitted.
         self._trusted_until_s = 0.0
+        # Topic id -> the owner to write into the manifests of the topic's segments.
         self._topics: LRUCache[KafkaUuid, SegmentOwner] = LRUCache(_CACHED_TOPICS)
         self.fenced: str | None = None
 
     async def require(self) -> None:
-        """Raises unless this database owns its cluster. An old result is first read again.
+        """Raises unless this database owns its cluster.
+
+        It relies on the last read of the owner record, and reads the record again if that read is
+        too old.
 
         Raises:
             PreconditionError: The database does not own the cluster (STORE_MISMATCH).
@@ -97,12 +105,14 @@ class ClusterOwner:
                     bool(stored_cluster_ids) and state.cluster_id not in stored_cluster_ids
                 )
                 await self._metadata.admit(state.cluster_id, store_is_used=is_used_by_others)
+                # A new cluster in the store of other clusters does not count as running.
                 state = replace(
                     state, is_new=False, running=state.running and not is_used_by_others
                 )
             if state != self._state:
                 self._topics.clear()
             self._state = state
+            # Stop vouching for a cluster that has stopped, or that metadata does not describe.
             if self._held and not (state.running and state.cluster_id == self._held):
                 await self._release(self._held)
             stored_record = await self._read(state)
@@ -130,9 +140,9 @@ class ClusterOwner:
     async def close(self) -> None:
         """Gives up holding the owner record, because this process is shutting down.
 
-        The record then says that the cluster has stopped, or has a vacant holder if metadata says
-        that the cluster still runs. Errors are ignored, because they only make a recovery wait
-        longer.
+        If metadata says that the cluster is still running, the holder becomes `_VACANT`, so that
+        another storage process can take over. Otherwise the holder becomes "", which means that the
+        cluster has stopped. Errors are ignored, because they only make a recovery wait longer.
         """
         if self._held is None:
             return
@@ -149,8 +159,8 @@ class ClusterOwner:
     async def _read(self, state: OwnerState) -> StoredRecord | None:
         """Reads and returns the owner record, and updates `fenced` from it.
 
-        It first claims the record for a rebuilt database if that is this process's task. A corrupt
-        record fences the process.
+        It may also write the record. After some rebuilds, the storage service has the task of
+        making the new database the owner (`_may_claim`). A corrupt record fences the process.
         """
         started_s = self._clock.monotonic_s()
         stored: StoredRecord | None = None
@@ -175,9 +185,13 @@ class ClusterOwner:
     def _may_claim(self, state: OwnerState, record: OwnerRecord) -> bool:
         """Returns whether this process should make a rebuilt database the record's owner.
 
-        `storage_claims` is set if the caller of `RestoreCluster` does not claim the record itself.
-        The record must have no holder, or this process as its holder. In the second case this
-        process was serving the database that has been replaced.
+        All of these must hold:
+
+        - The rebuild has left the claim to the storage service (`storage_claims`), because the
+          caller of `RestoreCluster` does not claim the record itself.
+        - The database is at least one rebuild newer than the record.
+        - No other process vouches that the old cluster is running. This process may itself be the
+          holder, from the time when it served the replaced database.
         """
         is_newer = state.version - record.version >= RESTORE_VERSION_GAP
         return state.storage_claims and is_newer and record.holder in ("", self._id)
@@ -185,10 +199,12 @@ class ClusterOwner:
     async def _hold(self, state: OwnerState, stored: StoredRecord | None) -> None:
         """Becomes the record's holder if it has none, or to answer a recovery's challenge.
 
-        The new record has no challenge, which tells the recovery that the cluster is running.
+        The record that it writes has no challenge, which tells the recovery that the cluster is
+        running. An unchallenged record that has a holder is left alone.
         """
         if stored is not None and stored.record.challenged:
-            # The brokers may have stopped, and the challenge been made, since `state` was read.
+            # `state` may be older than the challenge, and the brokers may have stopped in between.
+            # Ask metadata again, so that a legitimate recovery is not refused.
             current_state = await self._metadata.owner()
             if not current_state.running or current_state.cluster_id != state.cluster_id:
                 return
@@ -206,9 +222,10 @@ class ClusterOwner:
     async def _release(self, cluster_id: str, successor: str = "") -> None:
         """Replaces this process as the holder with `successor`; "" means that the cluster has stopped.
 
-        Only the holder may do so, since a copy of the database has no brokers even while the
-        original runs. If the record has changed meanwhile, `_held` stays set, so that the next
-        refresh retries.
+        It changes the record only if this process is the holder. Another process might be using a
+        copy of the database, which has no brokers and so looks stopped while the original runs.
+
+        If the write loses a race, `_held` stays set, so that the next refresh retries.
         """
         with suppress(CorruptSegmentError):
             stored = await self._records.read(cluster_id)
@@ -220,7 +237,10 @@ class ClusterOwner:
 
 
 def _refusal(state: OwnerState, record: OwnerRecord) -> str | None:
-    """Returns the cause and remedy if the record belongs to a later or an earlier database."""
+    """Returns the cause and remedy if the record belongs to another database, and otherwise None.
+
+    Versions that differ by `RESTORE_VERSION_GAP` or more have a rebuild between them.
+    """
     if record.version - state.version >= RESTORE_VERSION_GAP:
         return (
             f"cluster {state.cluster_id} was recovered into another database, so nothing is "

@@ -92,8 +92,8 @@ class OwnerRecords:
         If `found` is None, no record may exist yet.
         """
         key = self._key(cluster_id)
-        # After a lost response, equal bytes count as our own write. The random id keeps another
-        # writer from sending the same bytes.
+        # If a write's response is lost, the adapter counts the write as successful when the object
+        # has exactly its bytes. The random id ensures that no other writer sends the same bytes.
         document = {"format_version": 1, **asdict(record), "write_id": uuid4().hex}
         data = json.dumps(document).encode()
         if found is None:

@@ -65,7 +65,7 @@ class Safeguards:
         self._key = key_prefix + _RECORD
         self._own = frozenset(map(str, [*own, Safeguard.KEY_RING] if ring else own))
         self._lock = asyncio.Lock()
-        self._is_recorded = False
+        self._is_recorded = False  # Whether this process has put its safeguards into the record.
         self.refusal: str | None = None
 
     async def require(self) -> None:
@@ -87,9 +87,11 @@ class Safeguards:
     async def refresh(self, *, records: bool = False) -> None:
         """Compares this process's safeguards and keys with the store's record, and updates `refusal`.
 
-        The first accepted call with `records` also writes this process's safeguards and key
-        fingerprints to the record. Later calls add only the fingerprints of new keys, so that a
-        waived safeguard does not return.
+        Unless this process is refused, it may also update the record:
+
+        - The first call with `records=True` writes this process's safeguards and key fingerprints.
+        - Every call after that one adds only the fingerprints of new keys. It leaves the recorded
+          safeguards as they are, so that a waived safeguard does not return.
         """
         async with self._lock:
             try:
@@ -99,15 +101,15 @@ class Safeguards:
                 return
             own_fingerprints = await self._ring.fingerprints() if self._ring else {}
             self._refuse(_refusal(_Record(self._own, own_fingerprints), recorded))
-            if self.refusal or not (records or self._is_recorded):
+            may_update_record = records or self._is_recorded
+            if self.refusal or not may_update_record:
                 return
             safeguards = recorded.safeguards if self._is_recorded else self._own
-            fingerprints = (
-                {**own_fingerprints, **recorded.keys}
-                if Safeguard.KEY_RING in safeguards
-                else recorded.keys
-            )
-            if (wanted := _Record(safeguards, fingerprints)) != recorded:
+            fingerprints = recorded.keys
+            if Safeguard.KEY_RING in safeguards:
+                fingerprints = {**own_fingerprints, **recorded.keys}
+            wanted = _Record(safeguards, fingerprints)
+            if wanted != recorded:
                 await self._write(wanted)
             self._is_recorded = True
 
@@ -147,7 +149,8 @@ class Safeguards:
 def _refusal(own: _Record, recorded: _Record) -> str | None:
     """Returns the cause and remedy if this process may not change the store, and otherwise None.
 
-    It may not if it lacks a recorded safeguard, or has a different key under a recorded key id.
+    The process is refused if it lacks a recorded safeguard, or has a different key under a recorded
+    key id. Only the first problem is reported.
     """
     for lacking in sorted(recorded.safeguards - own.safeguards):
         if lacking not in _REMEDIES:

@@ -43,9 +43,11 @@ class Takeover:
     async def await_stopped(self, cluster_id: str) -> int:
         """Waits until the cluster is known not to be running, and returns the record's version.
 
-        A record with a holder is challenged. If the challenge stays unanswered for longer than the
-        holder trusts its last read, the holder is removed. Returns 0 if there is no record, or if
-        this service is read-only.
+        If the record has a holder, it sets a challenge and polls the record. A holder stops writing
+        `TRUSTED_INTERVALS` check intervals after it last read the record. So if the challenge is
+        still unanswered one interval after that, the holder is removed.
+
+        Returns 0 if there is no record, or if this service is read-only.
 
         Raises:
             PreconditionError: The cluster has answered the challenge, so it is running.
@@ -63,6 +65,7 @@ class Takeover:
             if not record.holder:
                 return record.version
             if answer_deadline_s is None:
+                # Start the wait once a challenge is in the record, whoever has set it.
                 challenge = replace(record, challenged=True)
                 if record.challenged or await self._records.write(cluster_id, challenge, stored):
                     wait_s = (TRUSTED_INTERVALS + 1) * record.interval_ms / 1000
@@ -70,6 +73,7 @@ class Takeover:
             elif not record.challenged:
                 raise _refused(f"cluster {cluster_id} is running on this bucket")
             elif read_at_s >= answer_deadline_s:
+                # Remove the holder. The next poll shows whether this conditional write succeeded.
                 await self._records.write(cluster_id, OwnerRecord(version=record.version), stored)
             await asyncio.sleep(_POLL_S)
 
@@ -88,9 +92,9 @@ class Takeover:
         is_free = stored is None or (
             not stored.record.holder and version - stored.record.version >= RESTORE_VERSION_GAP
         )
-        if not (
-            is_free and await self._records.write(cluster_id, OwnerRecord(version=version), stored)
-        ):
+        claim = OwnerRecord(version=version)
+        is_claimed = is_free and await self._records.write(cluster_id, claim, stored)
+        if not is_claimed:
             raise _refused(f"cluster {cluster_id} was started or recovered during this rebuild")
         await self._refresh_owner()
 

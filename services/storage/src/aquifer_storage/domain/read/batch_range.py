@@ -49,13 +49,17 @@ class ChunkBatches:
         if size_bytes - start <= max_bytes:
             return BatchRange(start, size_bytes)
         end = self._last_boundary(start, start + max_bytes)
-        if end == start and min_one_batch:
-            end = next(self._walk(start))[1]
+        if end == start and min_one_batch:  # Not even the first batch fits.
+            _, end = next(self._walk(start))
         return BatchRange(start, end)
 
     def _start(self, fetch_offset: int) -> int:
-        """Returns the position of the first batch that reaches an offset, or the chunk's end."""
-        # The last indexed boundary whose offset is at most `fetch_offset`; -1 if there is none.
+        """Returns the position of the first batch that ends at or after `fetch_offset`.
+
+        Returns the chunk's length if there is no such batch.
+        """
+        # Scan from the last indexed (offset, position) pair whose offset is at most `fetch_offset`.
+        # The chunk's length is the highest position, so a pair with an equal offset is included.
         boundary_index = bisect_right(self._boundaries, (fetch_offset, len(self._chunk))) - 1
         position = self._boundaries[boundary_index][1] if boundary_index >= 0 else 0
         for last_offset, end in self._scan_and_index(position):
@@ -65,11 +69,12 @@ class ChunkBatches:
         return position
 
     def _last_boundary(self, start: int, limit: int) -> int:
-        """Returns the last position between `start` and `limit` at which a batch ends, or `start`.
+        """Returns the end of the last batch that fits between the positions `start` and `limit`.
 
-        The position is added to the index, because the reader's next fetch will probably start
-        there.
+        Returns `start` if no batch fits. The result is added to the index, because the reader's
+        next fetch will probably start there.
         """
+        # Scan from the last indexed (offset, position) pair whose position is at most `limit`.
         boundary_index = bisect_right(self._boundaries, limit, key=lambda boundary: boundary[1]) - 1
         position = max(start, self._boundaries[boundary_index][1]) if boundary_index >= 0 else start
         last_offset = None

@@ -58,9 +58,13 @@ class ChunkCache:
     def __init__(self, capacity_bytes: int) -> None:
         self.capacity_bytes = capacity_bytes
         self.used_bytes = 0
+        # The part of `used_bytes` that belongs to prefetches which are still loading.
         self.prefetching_bytes = 0
+        # The cached and loading chunks, least recently used first.
         self._entries: OrderedDict[ChunkKey, ChunkEntry] = OrderedDict()
+        # Segment id -> the numbers of its chunks in `_entries`.
         self._numbers: dict[KafkaUuid, set[int]] = {}
+        # The chunks that wait for room, each with the future that is set when it gets room.
         self._waiting: deque[tuple[ChunkEntry, asyncio.Future[None]]] = deque()
 
     def find(self, key: ChunkKey) -> ChunkEntry | None:
@@ -107,6 +111,7 @@ class ChunkCache:
         try:
             await turn
         finally:
+            # `_admit_waiters` dequeues a chunk when it gives it room. A cancelled wait must do so.
             if not entry.has_room:
                 self._waiting.remove((entry, turn))
 
@@ -150,10 +155,12 @@ class ChunkCache:
     def _make_room(self, size_bytes: int) -> bool:
         """Evicts loaded, unpinned chunks until `size_bytes` fit, and returns whether that succeeded.
 
-        Nothing is evicted if it would not make enough room, unless it empties the cache, which
-        admits a chunk of any size. Prefetched chunks that have not been read (`is_awaited`) are
-        evicted last. Those that were passed over move to the end of the LRU order and lose that
-        protection.
+        It chooses victims in LRU order, but skips prefetched chunks that nobody has read yet
+        (`is_awaited`). It takes those only if the other victims are not enough. A skipped chunk
+        that survives moves to the end of the LRU order, and is not skipped a second time.
+
+        If the victims would not make enough room, nothing is evicted. The exception is when they
+        are all that the cache holds, because an empty cache admits a chunk of any size.
         """
         lacking_bytes = self.used_bytes + size_bytes - self.capacity_bytes
         if lacking_bytes <= 0:
@@ -164,7 +171,7 @@ class ChunkCache:
             if lacking_bytes <= 0:
                 break
             if not entry.has_room or not entry.loaded.done() or entry.pins:
-                continue
+                continue  # The chunk is waiting for room, is loading, or is in use.
             if entry.is_awaited:
                 unread_prefetched.append(entry)
             else:

@@ -99,11 +99,13 @@ class ChunkReader:
             is_cached=self.cache.find(segment.key(number)) is not None,
         )
         if not self._has_spare_requests():
-            # A seek is normally split into several small requests. Use full-size ones instead.
+            # A seek is normally split into several small requests. With many requests already in
+            # flight, use full-size ones instead.
             plan = plan._replace(request_bytes=self._options.read_size_bytes)
         if plan.is_seek and self._options.read_ahead_bytes:
             plan = plan._replace(limit_bytes=max(plan.limit_bytes, wanted_bytes + likely_bytes))
         if is_bounded:
+            # Start no request for chunks after `wanted_end`, or in the next segment.
             plan = plan._replace(
                 trigger_bytes=min(plan.trigger_bytes, wanted_bytes), is_sequential=False
             )
@@ -119,11 +121,13 @@ class ChunkReader:
     ) -> int:
         """Preloads the leading chunks of `numbers`, which are adjacent, with at most one request.
 
-        The chunks go into memory, up to about `memory_bytes`. If none fits, they go to the disk
-        cache.
+        If the first chunk is already in memory or loading, it only waits for that chunk. Otherwise
+        it loads about `memory_bytes` into memory. If not even one chunk fits there, it loads chunks
+        into the disk cache instead.
 
         Returns:
-            The number of leading chunks now cached; 0 if memory is full and there is no disk cache.
+            How many leading chunks it has dealt with; 0 if memory is full and there is no disk
+            cache.
 
         Raises:
             CorruptSegmentError: The stored bytes are corrupt.
@@ -136,7 +140,7 @@ class ChunkReader:
             segment.table.start_position(numbers[0]) + size_bytes, segment.end_position(numbers[-1])
         )
         entries = self._reserve(segment, numbers[0], end) if entry is None else [entry]
-        if not entries:
+        if not entries:  # Memory has no room, so use the disk cache.
             return await self._stored.hold(segment, numbers, self._options.read_size_bytes)
         if entry is None:
             self._begin(self._read(segment, entries), entries)
@@ -159,7 +163,10 @@ class ChunkReader:
         plan: ReadPlan,
         hint: RemoteLogSegmentMetadata | None,
     ) -> ChunkEntry:
-        """Return the pinned entry of a chunk, start its read if necessary, and read ahead."""
+        """Returns a chunk's cache entry, after starting its read if necessary, and the read-ahead.
+
+        The entry is pinned, which prevents its eviction until the caller unpins it.
+        """
         entry = self.cache.find(segment.key(number))
         if entry is None:
             entry = self.cache.add(segment.key(number), segment.size_bytes(number))
@@ -173,14 +180,16 @@ class ChunkReader:
         return entry
 
     def _overtake(self, segment: ReadableSegment, number: int, plan: ReadPlan) -> None:
-        """Requests a seek's chunks again if they wait behind earlier chunks in a read-ahead request.
+        """Sends a second request for a seek's chunks, if they are stuck in a long prefetch request.
 
-        That is assumed if the preceding chunk is still being prefetched too. Whichever request
-        delivers a chunk first completes its entry.
+        A response delivers its chunks in order. If the chunk before `number` is still being
+        prefetched too, the seek would probably have to wait for earlier chunks. Whichever of the
+        two requests delivers a chunk first completes the chunk's entry.
         """
         preceding = self.cache.find(segment.key(number - 1))
         if preceding is None or not preceding.is_prefetching:
             return
+        # Take chunk `number` and as many of the following chunks as one request of the plan covers.
         last_position = segment.end_position(number) - 1
         numbers = segment.table.chunks_between(
             last_position, last_position + min(plan.limit_bytes, self._options.read_size_bytes)
@@ -223,11 +232,13 @@ class ChunkReader:
             self._begin(self._read(segment, entries), entries)
         origin -= table.data_size_bytes  # From here on it is relative to the next segment.
         may_enter_next = self._options.read_ahead_bytes and (plan.is_sequential or hint is not None)
-        if may_enter_next and origin + plan.limit_bytes > 0 and depth < _SEGMENTS_AHEAD:
+        plan_reaches_next = origin + plan.limit_bytes > 0
+        if may_enter_next and plan_reaches_next and depth < _SEGMENTS_AHEAD:
             prefetch_in_next = partial(self._prefetch, origin=origin, plan=plan, depth=depth + 1)
-            if (
-                next_segment := self._following.find(segment.metadata, hint, prefetch_in_next)
-            ) is not None:
+            # If the next segment's chunk table is not loaded yet, `find` returns None, loads the
+            # table in the background, and then calls `prefetch_in_next` itself.
+            next_segment = self._following.find(segment.metadata, hint, prefetch_in_next)
+            if next_segment is not None:
                 prefetch_in_next(next_segment)
 
     def _reserve(self, segment: ReadableSegment, first: int, end: int) -> list[ChunkEntry]:
@@ -310,18 +321,21 @@ class ChunkReader:
 def _request_end(segment: ReadableSegment, first: int, origin: int, plan: ReadPlan) -> int:
     """Returns the position at which a request that starts with chunk `first` should end.
 
-    Normally that is after `request_bytes`, or at the plan's limit if that comes first. Two kinds of
-    request are longer. The last request of a seek runs on to the plan's limit. A sequential
-    reader's request includes the rest of the segment if that is under a third of the request's
-    size, which saves a request.
+    Normally the request ends after `request_bytes`, or at the plan's limit if that comes first.
     """
     start, segment_bytes = segment.table.start_position(first), segment.table.data_size_bytes
     end = min(start + plan.request_bytes, origin + plan.limit_bytes)
     if plan.is_seek and end > start:
         last_chunk = segment.table.chunks_between(start, end - 1)[-1]
+        # A request that covers the trigger distance is the seek's last, because no missing chunk is
+        # left to start another one. So it runs on to the plan's limit.
         if segment.end_position(last_chunk) >= origin + plan.trigger_bytes:
             return origin + plan.limit_bytes
-    return segment_bytes if plan.is_sequential and 3 * (segment_bytes - end) < end - start else end
+    # If the rest of the segment is under a third of this request's size, including that rest saves
+    # a sequential reader one request.
+    if plan.is_sequential and 3 * (segment_bytes - end) < end - start:
+        return segment_bytes
+    return end
 
 
 def _closing() -> RemoteStorageUnavailableError:

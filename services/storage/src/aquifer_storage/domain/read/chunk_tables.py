@@ -85,16 +85,15 @@ class ChunkTables:
             try:
                 data = await self._parts.read(metadata, location.position, location.size_bytes)
                 return _unencrypted(metadata, parse_table(metadata, data))
-            except (
-                CorruptDataError,
-                RemoteResourceNotFoundError,
-            ) as error:  # custom metadata may be wrong; the manifest decides
+            except (CorruptDataError, RemoteResourceNotFoundError) as error:
+                # The custom metadata may be wrong, so fall back to the manifest.
                 logger.warning(
                     "chunk_table_is_not_where_custom_metadata_says",
                     segment_id=str(metadata.segment_id),
                     error=error.message,
                 )
         else:
+            # Start reading the index bundle while the manifest is on its way.
             self._parts.prefetch(metadata)
         opened = await self._opened.get(metadata)
         part = opened.manifest.parts[BundlePart.REMOTE_LOG_INDEX]

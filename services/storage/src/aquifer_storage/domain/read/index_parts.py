@@ -35,8 +35,9 @@ class IndexParts:
     def prefetch(self, metadata: RemoteLogSegmentMetadata) -> None:
         """Starts reading the head of the `.indexes` object, without waiting for the manifest.
 
-        A location in the custom metadata shows that the object exists. Encrypted segments have no
-        custom metadata, so the read is tried for every large one.
+        A segment with small indexes has no such object, so the read is started only if the object
+        probably exists. A location in the custom metadata proves that it does. Encrypted segments
+        have no custom metadata, so a service that encrypts tries the read for every large segment.
         """
         location = decode_location(metadata.custom_metadata)
         is_large = metadata.segment_size_bytes >= _LARGE_SEGMENT_BYTES

@@ -53,8 +53,9 @@ class NextSegments:
     def observe(self, segment: ReadableSegment, number: int, plan: ReadPlan) -> None:
         """Notes the read of chunk `number`, to detect a sequential reader that skips whole segments.
 
-        Other storage services must be serving the skipped segments, so `find` stops looking ahead
-        in that partition for a while.
+        When a sequential reader reaches a segment's last chunk, it is expected at the next offset.
+        If it then appears at the start of a later segment, other storage services must have served
+        the segments in between. `find` then stops looking ahead in that partition for a while.
         """
         metadata = segment.metadata
         partition, start = metadata.topic_id_partition, metadata.start_offset
@@ -71,9 +72,11 @@ class NextSegments:
     ) -> ReadableSegment | None:
         """Returns the segment after `metadata` if it is already open, and otherwise None.
 
-        It opens that segment in the background and then calls `on_opened`. It tries that at most
-        once a minute, unless the hint changes. Partitions that other storage services also serve
-        are skipped.
+        The first call for a segment starts opening the next one in the background, which ends with
+        a call of `on_opened`. That is repeated only after a minute, or when the hint changes.
+
+        It does nothing for a partition whose segments are partly served by other storage services,
+        because the next segment may be read there.
         """
         if metadata.topic_id_partition in self._served_by_others:
             return None

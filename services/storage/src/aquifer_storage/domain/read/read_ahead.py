@@ -82,8 +82,11 @@ class ReadAhead:
     def __init__(self, options: StorageOptions, speed: StoreSpeed) -> None:
         self._options = options
         self._speed = speed
+        # (partition, offset) -> the reader that recently finished a chunk just before that offset.
         self._readers: LRUCache[tuple[TopicIdPartition, int], _Reader] = LRUCache(_MAX_POSITIONS)
+        # The rate of all readers together.
         self._total = _Rate()
+        # Partition -> the time of its last read, oldest first, for the last `_ACTIVE_S` seconds.
         self._active_s: OrderedDict[TopicIdPartition, float] = OrderedDict()
 
     @property
@@ -106,11 +109,12 @@ class ReadAhead:
     ) -> ReadPlan:
         """Records the read of a chunk, and returns what to load along with it.
 
-        A reader's first chunk is a seek. The reader counts as sequential, and gets a full window,
-        once it has read two thirds of a request.
+        A reader goes through three stages. Its first chunk is a seek. Until it has read two thirds
+        of a request's size, it gets little or no read-ahead. After that it counts as sequential,
+        and its window grows with the bytes that it has read.
 
         Args:
-            offsets: The chunk's offsets. A reader that stopped at their start is continued.
+            offsets: The chunk's offsets. The read belongs to the reader that stopped at their start.
             wanted_bytes: How much the caller wants after the chunk.
             is_cached: Whether the chunk is cached or being loaded.
         """
@@ -122,14 +126,15 @@ class ReadAhead:
         # Only a chunk that starts where a reader last stopped continues that reader.
         if reader is None or reader.positions[-1] != offsets.start:
             if (partition, offsets.stop) in self._readers:
-                # The chunk was read before. If it is still cached, loading is left to the plan of
-                # the next new chunk.
+                # A reader has recently passed this chunk, so this is a repeated read. If the chunk
+                # is still cached, load nothing. Read-ahead resumes with the next new chunk.
                 if is_cached:
                     return ReadPlan(0, 0, request_bytes)
                 return self._seek(chunk_bytes, wanted_bytes)
             reader = _Reader()
         read_bytes = reader.read_bytes
-        rate, total_rate = reader.rate.add(chunk_bytes, now_s), self._total.add(chunk_bytes, now_s)
+        rate = reader.rate.add(chunk_bytes, now_s)
+        total_rate = self._total.add(chunk_bytes, now_s)
         self._advance(reader, partition, offsets.stop, chunk_bytes)
         if not read_bytes:
             return self._seek(chunk_bytes, wanted_bytes)
@@ -143,10 +148,12 @@ class ReadAhead:
         )
         # Flow control lets a stream run some MiB past what its client has read, so a short run
         # does not prove that the reader is sequential.
-        if 3 * read_bytes < 2 * request_bytes or not window:
+        is_short_run = 3 * read_bytes < 2 * request_bytes
+        if is_short_run or not window:
             ahead_bytes = min(window, 2 * read_bytes) if self.is_far else 0
             return ReadPlan(wanted_bytes, max(wanted_bytes, ahead_bytes), request_bytes)
         window = min(window, _GROWTH * read_bytes)
+        # Refill when a whole request fits into the window, or when only a quarter of it is left.
         trigger_bytes = max(wanted_bytes, window - request_bytes, window // 4)
         return ReadPlan(trigger_bytes, max(wanted_bytes, window), request_bytes, is_sequential=True)
 
@@ -158,12 +165,13 @@ class ReadAhead:
         """
         options = self._options
         request_bytes = options.read_size_bytes
-        # The partitions being read share only a quarter of the cache for seeks, because the
-        # earliest seeks saw fewer partitions and took larger shares.
+        # Each partition that is being read gets an equal share of a quarter of the cache. A quarter
+        # leaves a margin: when many partitions start together, the first seeks count only a few of
+        # them, and so take larger shares.
         spare_bytes = options.chunk_cache_bytes // 4 // len(self._active_s) - wanted_bytes
         if spare_bytes <= 0 or not self.is_far:
             return ReadPlan(wanted_bytes, wanted_bytes, request_bytes, is_seek=True)
-        # Use several connections, and let the last run on to cover the next fetches.
+        # The requests run in parallel. The last one also loads `extra_bytes` for the next fetches.
         extra_bytes = min(options.read_ahead_bytes, request_bytes // 4, spare_bytes)
         split_request_bytes = (chunk_bytes + wanted_bytes) // _SEEK_REQUESTS + 1
         return ReadPlan(
@@ -182,10 +190,10 @@ class ReadAhead:
     def _advance(
         self, reader: _Reader, partition: TopicIdPartition, offset: int, size_bytes: int
     ) -> None:
-        """Moves a reader past a chunk, so that a read from `offset` finds the reader.
+        """Moves a reader past a chunk, and registers the reader under `offset`, where it continues.
 
-        The reader also stays registered under its last few offsets, `_REWIND_CHUNKS` in all, which
-        reveals a chunk that is read again.
+        The reader stays registered under its last `_REWIND_CHUNKS` offsets. From those, `plan` can
+        tell that a chunk is being read a second time.
         """
         reader.read_bytes += size_bytes
         reader.positions.append(offset)

@@ -79,10 +79,13 @@ class SegmentReader:
             )
         end = size_bytes if end_position is None else min(end_position + 1, size_bytes)
         chunk_numbers = segment.table.chunks_between(start_position, end - 1)
-        wanted_end, is_bounded = end, end_position is not None and not may_continue
+        # `wanted_end` only steers read-ahead. It is how far the caller is expected to read.
+        wanted_end = end
+        is_bounded = end_position is not None and not may_continue
         if not is_bounded and (end_position is None or self._chunks.is_far):
-            # Apache Kafka does not say where it will stop, so estimate that. Its index may point
-            # one batch early. It skips that batch and then reads one fetch.
+            # Apache Kafka does not say where it will stop, so estimate that. Its offset index may
+            # point one batch early, so Kafka skips up to one batch, and then reads one fetch. The
+            # estimate of that fetch is at most four chunks.
             after_skipped_batch = min(
                 segment.end_position(chunk_numbers[0]), start_position + _FETCH_BYTES
             )
@@ -96,9 +99,8 @@ class SegmentReader:
             async with self._chunks.open(
                 segment, number, wanted_end, is_bounded=is_bounded, likely_bytes=likely_bytes
             ) as chunk:
-                yield memoryview(chunk.data)[
-                    max(start_position - chunk_start, 0) : end - chunk_start
-                ]
+                start_in_chunk = max(start_position - chunk_start, 0)
+                yield memoryview(chunk.data)[start_in_chunk : end - chunk_start]
 
     async def fetch_records(
         self,
@@ -142,6 +144,7 @@ class SegmentReader:
                 start, end = chunk.batches.choose(
                     fetch_offset,
                     left_bytes,
+                    # Only the very first batch may exceed the limit.
                     min_one_batch=min_one_batch and left_bytes == max_bytes,
                 )
                 if end > start:
@@ -149,7 +152,7 @@ class SegmentReader:
                         table.start_position(chunk_number) + start,
                         memoryview(chunk.data)[start:end],
                     )
-                if end < len(chunk.data):
+                if end < len(chunk.data):  # The next batch does not fit.
                     return
             left_bytes -= end - start
             chunk_number += 1

@@ -127,7 +127,7 @@ class StoredChunks:
 
 
 def _runs(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
-    """Split ascending numbers into consecutive runs."""
+    """Splits ascending numbers into consecutive runs: [1, 2, 5, 6, 9] gives [1, 2], [5, 6], [9]."""
     cuts = [
         place
         for place, (previous, number) in enumerate(pairwise(numbers), 1)

@@ -56,11 +56,12 @@ class SegmentWarmer:
         total_bytes = sum(map(segment.size_bytes, remaining_chunks))
         warmed_bytes = 0
         memory_bytes = self._chunks.cache.capacity_bytes // 2
-        while remaining_chunks and (
-            loaded_count := await self._chunks.load(
+        while remaining_chunks:
+            loaded_count = await self._chunks.load(
                 segment, remaining_chunks, memory_bytes - warmed_bytes
             )
-        ):
+            if not loaded_count:  # Memory is full, and there is no disk cache.
+                break
             warmed_bytes += sum(map(segment.size_bytes, remaining_chunks[:loaded_count]))
             remaining_chunks = remaining_chunks[loaded_count:]
             yield WarmProgress(warmed_bytes=warmed_bytes, total_bytes=total_bytes)

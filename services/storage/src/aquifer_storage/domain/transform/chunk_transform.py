@@ -49,7 +49,7 @@ class SegmentTransform:
         return 0 if self.cipher is None else TAG_BYTES
 
     def encode(self, number: int, chunk: Chunk) -> StoredChunk:
-        """Compresses and encrypts a chunk, as far as this segment uses either.
+        """Compresses a chunk if the segment has a codec, and encrypts it if the segment has a cipher.
 
         Call it only once per chunk `number`, which is part of the cipher's nonce. A chunk is not
         compressed if its producers have already compressed more than half of its bytes.
@@ -78,7 +78,7 @@ class SegmentTransform:
             raise corrupt_chunk(
                 self.segment_id, number, entry, "its encryption flag contradicts the manifest"
             )
-        opened: bytes | None = data
+        opened: bytes | None = data  # It becomes None if decryption or decompression fails.
         if self.cipher is not None:
             position = ContentPosition(
                 kind=ContentKind.CHUNK, number=number, is_compressed=data_id.is_compressed

@@ -23,10 +23,8 @@ def compress(pieces: Sequence[Buffer], level: int) -> list[bytes] | None:
     releases the interpreter lock.
     """
     size_bytes = sum(len(piece) for piece in pieces)
-    if (
-        size_bytes > 2 * _SAMPLES * _SAMPLE_BYTES
-        and _frame([_sample(pieces, size_bytes)], 1) is None
-    ):
+    is_large = size_bytes > 2 * _SAMPLES * _SAMPLE_BYTES
+    if is_large and _frame([_sample(pieces, size_bytes)], level=1) is None:
         return None
     return _frame(pieces, level)
 
@@ -46,7 +44,9 @@ def _frame(pieces: Sequence[Buffer], level: int) -> list[bytes] | None:
 def _sample(pieces: Sequence[Buffer], size_bytes: int) -> bytes:
     """Returns samples of up to `_SAMPLE_BYTES` each, taken at even distances and concatenated."""
     samples: list[memoryview] = []
-    stride, piece_start, next_sample_start = size_bytes // _SAMPLES, 0, 0
+    stride = size_bytes // _SAMPLES
+    # Both are positions in the concatenation of all pieces.
+    piece_start = next_sample_start = 0
     for piece in pieces:
         view = memoryview(piece)
         while next_sample_start < piece_start + len(view):

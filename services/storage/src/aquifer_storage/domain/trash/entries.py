@@ -125,12 +125,14 @@ class TrashEntries:
     async def repair_pin(self, origin: SegmentKeys, holder: SegmentKeys) -> None:
         """Pins the data of `origin` for the live segment `holder`, unless the existing pin is valid.
 
-        The existing pin stays if it names `holder`, or names another live segment from which
-        `holder` was not restored.
+        A pin that names `holder` is valid. A pin that names another segment is valid if that
+        segment is live, which means that its manifest exists. The exception is a segment from which
+        `holder` was restored, because the data has then passed from that segment to `holder`.
         """
         if (target := await self._pinned_for(origin)) is not None:
             pinned = keys_of_manifest(self._keys.prefix + target)
             holder_id, pinned_id = map(self._keys.segment_id_of, (holder, pinned))
+            # A restored segment's id is derived from the id of the segment that it was restored from.
             is_restored_from_pinned = holder_id.id == restored_id(
                 holder_id.topic_id_partition.topic_id, pinned_id.id
             )
@@ -141,10 +143,10 @@ class TrashEntries:
         await self.pin(origin, holder)
 
     async def other_holder(self, origin: SegmentKeys, *own: SegmentKeys) -> str | None:
-        """Returns the topic folder of the segment that the pin of `origin` names.
+        """Finds out whether a segment other than those in `own` holds the data of `origin`.
 
-        Returns None if there is no pin, if that segment is one of `own`, or if it is neither live
-        nor in the trash.
+        Returns that holder's topic folder, `<topic>-<topic id>`. Returns None if the data has no
+        pin, if the pin names one of `own`, or if the named segment is neither live nor in the trash.
         """
         target = await self._pinned_for(origin)
         if target is None or (holder := keys_of_manifest(self._keys.prefix + target)) in own:
@@ -186,7 +188,8 @@ class TrashEntries:
         """
         prefix = f"{name}-{topic_id or ''}" if name else ""
         async for entry in self.below(prefix):
-            # The prefix also matches longer topic names, so compare again.
+            # The prefix also matches longer topic names, so compare the name and the id exactly.
+            # `partition` is None if neither was given, and every entry is then yielded.
             partition = self.partition_of(entry) if name or topic_id else None
             if not partition or (
                 name in ("", partition.topic) and topic_id in (None, partition.topic_id)
@@ -194,7 +197,9 @@ class TrashEntries:
                 yield entry
 
     async def below(self, prefix: str) -> AsyncIterator[TrashEntry]:
-        """Yields the latest entry of each segment whose key, after the store's prefix, has `prefix`.
+        """Yields the latest entry of each deleted segment whose key begins with `prefix`.
+
+        `prefix` does not include the store's own key prefix.
 
         Repeated attempts to delete a segment leave several entries, which are adjacent in the
         listing. The keys of the older ones are collected in the latest entry's `earlier`.
@@ -258,6 +263,7 @@ class TrashCursor:
         """All keys that will be asked for begin with `prefix`, below the store's."""
         self._entries = entries
         self._listing = entries.below(prefix)
+        # The log key of the last entry taken from the listing; None once the listing has ended.
         self._reached: str | None = ""
 
     async def has(self, keys: SegmentKeys) -> bool:

@@ -50,13 +50,18 @@ class TrashIntake:
         self._clock = clock
         self._on_added = on_added
         self._entries = TrashEntries(objects, keys)
-        self._trash_was_off = False
+        self._trash_was_off = False  # Whether metadata last said that the cluster has no trash.
 
     async def keep(self, metadata: RemoteLogSegmentMetadata) -> Intake:
         """Moves a segment to the trash if its disposal says so, and returns whether its data is kept.
 
-        Data that a restored segment uses is kept too. If the data is not kept, the caller erases
-        Aquifer's objects at the segment's keys. It is idempotent.
+        The move writes the manifest into a trash entry, and then deletes it at its own key. The
+        data objects stay where they are. It is idempotent.
+
+        Returns:
+            KEPT if the segment is in the trash, or a restored segment uses its data. Otherwise the
+            caller must erase Aquifer's objects at the segment's keys. The result is then
+            UNWANTED_AND_WHOLE if the segment has a manifest and data of its own, and else UNWANTED.
 
         Raises:
             UnavailableError: Metadata or the store does not respond.
@@ -70,13 +75,15 @@ class TrashIntake:
                 # The object is the mark of a failed copy, or of data that a restored segment uses.
                 return Intake.UNWANTED if restored_as(data) is None else Intake.KEPT
         except RemoteResourceNotFoundError:
+            # An earlier call may have moved the manifest to the trash already.
             if disposal.grace_ms and await self._entries.has(keys):
                 return Intake.KEPT
-            data = encode_abandoned("the manifest was missing")
+            data = encode_abandoned("the manifest was missing")  # An entry would hold this instead.
         except CorruptSegmentError:
-            pass
-        if not disposal.keep_ms:
+            pass  # `manifest` stays None, and an entry would hold the corrupt bytes.
+        if not disposal.keep_ms:  # The segment is to be erased at once.
             if manifest is not None and manifest.origin is not None:
+                # A restored segment's data is at its origin's keys, which the caller does not erase.
                 origin = self._keys.of(manifest.data_metadata)
                 await self._objects.delete(await self._entries.held_keys(origin, keys))
             elif disposal.grace_ms and await self._entries.other_holder(keys):
@@ -86,7 +93,8 @@ class TrashIntake:
                 return Intake.KEPT
             is_whole = manifest is not None and manifest.origin is None
             return Intake.UNWANTED_AND_WHOLE if is_whole else Intake.UNWANTED
-        # Data whose manifest is lost cannot be restored, but it waits in case the manifest turns up.
+        # Data without a manifest cannot be restored, but it goes to the trash in case the manifest
+        # turns up. That requires the stamp, the user metadata which proves that Aquifer wrote it.
         if manifest is None and not await self._objects.is_stamped(keys.log):
             return Intake.UNWANTED
         entry = TrashEntry(

@@ -79,11 +79,13 @@ class _CutLog:
 async def copy_parts(
     storage: RemoteStorage, wanted: Restoration, parts: Sequence[Part]
 ) -> AsyncGenerator[list[StoredSegment | str]]:
-    """Copies each part to the target, and yields a list with the new segment or a failure message.
+    """Copies each part to the target topic that `wanted` describes, and yields a list for each.
 
-    It skips a part that has only final offsets or whose segment is gone. It also skips a part of
-    the source topic that a segment of the target already covers. The list is empty if no batch was
-    left.
+    The list has the new segment, or a failure message, or nothing if the part has no batches.
+
+    A part is skipped if all its offsets are final, if its segment is gone, or if an earlier attempt
+    has restored its offsets. The last test does not apply to a part of one of the target's own
+    segments, which is copied in order to correct that segment.
     """
     folder = f"{wanted.target_topic}-{wanted.target_topic_id}/"
     async with closing(storage.list_stored_segments(folder)) as listing:
@@ -92,6 +94,7 @@ async def copy_parts(
         source, partition = part.source, part.source.topic_id_partition.partition
         if not (offsets := without([range(source.start_offset, part.end_offset + 1)], part.final)):
             continue
+        # The copy ends at the part's last offset that is not final.
         target, end_offset = wanted.partition(partition), offsets[-1][-1]
         is_already_restored = source.topic_id_partition != target and any(
             copy.topic_id_partition == target
@@ -120,8 +123,8 @@ async def find_outcomes(
     """Finds the outcomes of the transactions that are undecided at the end of a restored log.
 
     Apache Kafka records an outcome only with its marker, which can be in a later segment of the
-    source. So the indexes of those segments are read until all outcomes are known or offsets are
-    missing.
+    source. So it reads the later segments' producer snapshots, which show the transactions that are
+    still open, and their transaction indexes, which show the aborted ones.
 
     Args:
         last: The last segment of the restored log.
@@ -137,6 +140,7 @@ async def find_outcomes(
         outcomes = dict.fromkeys(each.first_offset for each in undecided)
         examined_until = last.end_offset
         for segment in later:
+            # Stop when all outcomes are known, or at a gap, which may hide an abort.
             if None not in outcomes.values() or segment.start_offset > examined_until + 1:
                 break
             if segment.end_offset <= examined_until:
@@ -151,7 +155,7 @@ async def find_outcomes(
             still_open = {each.first_offset for each in state.undecided} - aborted
             # A transaction that has ended without being aborted has committed.
             for first_offset in (
-                e for e in outcomes if outcomes[e] is None and e not in still_open
+                first for first in outcomes if outcomes[first] is None and first not in still_open
             ):
                 outcomes[first_offset] = first_offset not in aborted
     return outcomes
@@ -173,13 +177,18 @@ async def _copy(
             size_bytes += batch.size_bytes
     if not size_bytes:
         return None
+
+    # Cut the transaction index. An entry's `last_offset` is that of its abort marker, and the
+    # entries are in that order. So the copy keeps the leading entries.
     aborted = list(decode_entries(await read_index(storage, source, IndexType.TRANSACTION) or b""))
     snapshot = await read_index(storage, source, IndexType.PRODUCER_SNAPSHOT)
     indexed_aborts = [entry for entry in aborted if entry.last_offset <= end_offset]
     if end_offset < source.end_offset or part.outcomes:
-        # Build a new snapshot for the transactions whose markers are not in the copy.
+        # The source's producer snapshot does not fit the copy. Build a new one, of the transactions
+        # whose markers are not in the copy: those known to abort, and those still undecided.
         open_at_source_end = open_at_end(snapshot, source.end_offset) if snapshot else OpenAtEnd()
         aborts_without_marker = [*aborted[len(indexed_aborts) :], *open_at_source_end.aborted]
+        # In `part.outcomes`, False means aborted and None means unknown.
         aborts_without_marker += (
             e for e in open_at_source_end.undecided if part.outcomes.get(e.first_offset) is False
         )
@@ -194,6 +203,8 @@ async def _copy(
             aborts_without_marker = []
         snapshot = _open_at(end_offset, aborts_without_marker, undecided)
     transaction_index = b"".join(map(encode_entry, indexed_aborts))
+
+    # Cut the leader epochs and the metadata at the part's end, and upload the copy.
     epochs = parse_leader_epochs(await storage.fetch_index(source, IndexType.LEADER_EPOCH))
     offset_index, time_index = indexes.finish()
     epoch_starts = source.segment_leader_epochs.items()
@@ -227,8 +238,9 @@ async def _copy(
 async def _cut(storage: RemoteStorageManager, part: Part) -> AsyncIterator[list[RecordBatch]]:
     """Yields the batches of a part's copy, a list at a time.
 
-    Spare batches replace fillers, and finally deleted records are left out. The last batch is held
-    back, so that it can be cut to end at the part's end offset.
+    A batch in `part.spares` replaces the filler at its offset. Records at the offsets in
+    `part.final` are left out. The last batch of each read is held back, because it may be the
+    part's last batch, which must be cut to end at the part's end offset.
     """
     held_back: list[RecordBatch] = []
     async for found in read_batches(storage, part.source, part.end_offset):
@@ -251,9 +263,10 @@ async def _cut(storage: RemoteStorageManager, part: Part) -> AsyncIterator[list[
 
 
 def _without_final(batches: Sequence[RecordBatch], part: Part) -> list[RecordBatch]:
-    """Returns the batches without their finally deleted records, dropping those that have no other.
+    """Returns the batches without the records at the offsets in `part.final`.
 
-    Transaction markers always stay, so that every transaction keeps its outcome.
+    A data batch that has only such offsets is dropped. Control batches always stay, so that every
+    transaction keeps its outcome.
     """
     return [
         batch if batch.is_control else _cut_batch(batch, batch.last_offset, part)
@@ -282,6 +295,8 @@ def _open_at(
     begun = [entry for entry in (*aborted, *undecided) if entry.first_offset <= end_offset]
     for entry in sorted(begun, key=lambda entry: entry.first_offset):
         first = range(entry.first_offset, entry.first_offset + 1)
+        # One pretended record opens the transaction. Epoch, sequence and timestamp are dummies.
         producers.apply_records(entry.producer_id, 0, 0, first, -1, is_transactional=True)
+    # In the outcomes, False means that the transaction is aborted.
     outcomes = {entry.first_offset: False for entry in aborted if entry in begun}
     return add_outcomes(producers.to_snapshot(), outcomes) if outcomes else producers.to_snapshot()

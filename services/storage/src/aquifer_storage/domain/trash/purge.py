@@ -50,8 +50,11 @@ class TrashPurge:
         self._keys = keys
         self._entries = TrashEntries(objects, keys)
         self._clock = clock
+        # The wall-clock time at which `erase_due` must next list the trash.
         self._due_ms: float = 0
+        # The monotonic time before which `erase_due` lists nothing, even if an entry is due.
         self._rests_until_s = -math.inf
+        # These two make `repair_pins` run only once.
         self._repairing = asyncio.Lock()
         self._has_repaired = False
 
@@ -77,9 +80,9 @@ class TrashPurge:
     async def erase_due(self) -> int:
         """Erases the entries whose time is up, and returns the number of segments erased.
 
-        An entry must be due both by this process's clock and by the store's. No request is made
-        until a known entry is due, or an hour after the last pass. After a pass it rests a
-        millisecond for each entry that stays, so that the listings of a large trash stay rare.
+        Each pass lists the whole trash, so most calls return at once. A pass is made only when a
+        known entry is due, or an hour has gone by since the last pass. Passes are also at least one
+        millisecond apart for each entry that stayed, so that a large trash is listed rarely.
 
         Raises:
             AquiferError: A request failed. The other entries were still tried.
@@ -90,10 +93,15 @@ class TrashPurge:
         self._due_ms, not_due_count = now_ms + _LOOK_AGAIN_MS, 0
 
         async def due() -> AsyncIterator[TrashEntry]:
+            """Yields the entries that are due both by this process's clock and by the store's.
+
+            It counts the other entries, and notes when the first of them will be due.
+            """
             nonlocal not_due_count
             store_ms: int | None = None
             async for entry in self._entries.of_topic():
                 if entry.kept_until_ms <= now_ms:
+                    # Ask for the store's time once. Use this process's time if it reports none.
                     store_ms = store_ms or await self._store_clock.store_time_ms() or now_ms
                     if entry.modified_ms + entry.keep_ms <= store_ms:
                         yield entry
@@ -146,8 +154,12 @@ class TrashPurge:
     async def _erase(self, entry: TrashEntry, awaits_restores: bool) -> bool:
         """Erases one entry with its segment's data, and returns whether any data was deleted.
 
-        Only the entry is deleted if a live or restored segment still uses the data. Nothing is
-        deleted while it is too early to tell.
+        It claims the data by creating the purge's mark at the segment's manifest key. If an object
+        is already there, `_is_unwanted` judges that object. There are three outcomes:
+
+        - The data is unwanted. The data, the entry and the mark are deleted.
+        - A live or restored segment still uses the data. Only the entry is deleted.
+        - It is too early to tell. Nothing is deleted, and a later pass tries again.
         """
         keys, entry_keys = entry.keys, self._entries.all_keys_of(entry)
         if entry.is_pinned and await self._entries.other_holder(keys):
@@ -164,6 +176,7 @@ class TrashPurge:
             origin = manifest and self._keys.of(manifest.data_metadata)
             data_keys = await self._entries.held_keys(origin, keys) if origin else []
         else:
+            # A pin can exist if the listing showed one, or if a restore may have left the mark.
             pins = [self._entries.pin_of(keys)] if entry.is_pinned or not has_created_mark else []
             data_keys = [keys.log, keys.indexes, *pins]
         await self._objects.delete([*data_keys, *entry_keys, keys.manifest])
@@ -173,10 +186,8 @@ class TrashPurge:
         """Decides, from the object found at a segment's manifest key, whether its data may be erased.
 
         Returns:
-            True for the mark of a purge or a failed copy, or of a restore that is not waited for.
-                False for a manifest, an unreadable object, or the mark of a completed restore. None
-                if it is too early to say: the object has just gone, or a restore may still be
-                running.
+            True if the data may be erased, False if it must stay, and None if it is too early to
+            tell.
         """
         key = entry.keys.manifest
         try:
@@ -184,12 +195,14 @@ class TrashPurge:
             if decode_manifest(data, key) is not None:
                 return False  # The deletion was interrupted, or the manifest was put back.
         except RemoteResourceNotFoundError:
-            return None
+            return None  # The object has just been deleted.
         except CorruptSegmentError, PreconditionError:
-            return False
+            return False  # An unreadable object may be a manifest.
         if (target := restored_as(data)) is None:
-            return True
+            return True  # It is the mark of a purge or of a failed copy.
         if await self._entries.is_live_or_trashed(keys_of_manifest(self._keys.prefix + target)):
-            return False
+            return False  # It is the mark of a completed restore.
+        # A restore has written its mark, but not its manifest. The result is True if that restore
+        # is over an hour late or the caller does not wait for restores, and otherwise None.
         is_restore_abandoned = self._clock.now_ms() > entry.kept_until_ms + _RESTORE_TAKES_MS
         return is_restore_abandoned or not awaits_restores or None

@@ -110,6 +110,8 @@ class TrashRestore:
             if isinstance(result, str):
                 page.append(result)
             else:
+                # `entry` is None for a segment that the target already had. An interrupted run can
+                # have left that segment's entry too, so a segment may come twice.
                 restored_entries += [entry] if entry else []
                 if result.metadata.segment_id not in seen:
                     seen.add(result.metadata.segment_id)
@@ -142,6 +144,8 @@ class TrashRestore:
         listed_sizes = {
             info.key: info.size_bytes async for info in self._objects.list_objects(source_folder)
         }
+        # A pipeline follows: select the entries, read their manifests, fail the segments whose
+        # offsets a later leader has used again, and link the others.
         listed = self._entries.of_topic(wanted.topic, wanted.topic_id)
         with_wanted_reason = (
             e async for e in listed if not wanted.reasons or e.reason in wanted.reasons
@@ -165,15 +169,18 @@ class TrashRestore:
     ) -> AsyncIterator[_Read]:
         """Passes entries on, but fails each segment whose offsets a later leader has used again.
 
-        The target could not serve such a segment. Whether it was replaced depends only on segments
-        that start no later. So the entries, which arrive in offset order, are judged in groups with
-        one partition and start offset. `epochs` collects where each leader epoch starts.
+        The target could not serve such a segment, so its manifest is replaced with a failure.
+
+        `epochs` collects where each leader epoch starts. A segment can be judged once `epochs` has
+        seen every segment that starts at or before it. The entries arrive in offset order, so they
+        are grouped by partition and start offset, and each group is added before it is judged.
         """
         partition_of = self._entries.partition_of
         async for group in grouped(
             read, lambda each: (partition_of(each[0]), each[0].start_offset)
         ):
             for entry, manifest_or_failure in group:
+                # A segment that was deleted for being outside the lineage has no valid epochs.
                 if (
                     isinstance(manifest_or_failure, Manifest)
                     and entry.reason != TrashReason.NOT_IN_LINEAGE
@@ -211,12 +218,14 @@ class TrashRestore:
             return deleted if isinstance(deleted, str) else "its data is not in the store"
         manifest = _for_target(deleted, wanted)
         origin, new_keys = self._keys.of(deleted.data_metadata), self._keys.of(manifest.metadata)
+        # Only data that was restored before can belong to another restored segment.
         may_be_held = entry.is_pinned or entry.was_restored
         if may_be_held and (
             holder := await self._entries.other_holder(origin, entry.keys, new_keys)
         ):
             return f"it was restored as {holder}"
         new_manifest_key = new_keys.manifest.removeprefix(self._keys.prefix)
+        # Claim the data. A purge and other restores create a mark at the same key, and one wins.
         has_created_mark = await self._objects.create(
             entry.keys.manifest, encode_restored(new_manifest_key)
         )
@@ -238,11 +247,13 @@ class TrashRestore:
         return True
 
     async def _take_over(self, entry: TrashEntry, target: str) -> str | None:
-        """Tries to use the mark that is already at an entry's manifest key, and returns None if it can.
+        """Tries to claim an entry's data although an object is already at the entry's manifest key.
 
-        The mark can be used if it names `target`, this restore's manifest key. The mark of a
-        restore that gave up before writing its manifest is replaced. Otherwise it returns the
-        reason for the failure.
+        `target` is the manifest key of the segment that this restore creates. The claim succeeds
+        if the object is a mark that names `target`, which an earlier attempt has left. It also
+        succeeds by replacing the mark of another restore that never wrote its manifest.
+
+        Returns None on success, and otherwise the reason for the failure.
         """
         try:
             found = await self._objects.get(entry.keys.manifest)
@@ -261,14 +272,14 @@ class TrashRestore:
         return f"it was restored as {marked_target.partition('/')[0]}"
 
     async def _remove(self, entries: Collection[TrashEntry]) -> None:
-        """Removes restored entries from the trash, and then the marks that guard no data.
+        """Removes the entries of restored segments from the trash, and then the needless marks.
 
-        A segment that had been restored before has no data at its own keys, so its mark is not
-        needed.
+        A mark protects the data objects beside it. A segment that was itself the result of an
+        earlier restore (`was_restored`) has no data objects at its own keys, so its mark can go.
         """
         marks = [entry.keys.manifest for entry in entries if entry.was_restored]
-        own = [key for entry in entries for key in self._entries.all_keys_of(entry)]
-        for keys in (own, marks):
+        entry_keys = [key for entry in entries for key in self._entries.all_keys_of(entry)]
+        for keys in (entry_keys, marks):
             if keys and (failed := await self._deleter.delete(keys)):
                 raise next(iter(failed.values()))
 

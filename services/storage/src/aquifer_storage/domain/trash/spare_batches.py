@@ -80,8 +80,8 @@ async def find_spare_batches(
 ) -> dict[int, SpareBatch]:
     """Returns, by base offset, the batches in `others` that can replace fillers of `segment`.
 
-    A compacted segment gets none, because a later record may have erased their keys. Neither does
-    an unreadable one.
+    The result is empty if `segment` is unreadable. It is also empty if `segment` is compacted,
+    because a spare batch could bring back a key that a later record has erased.
     """
     if not others or segment.is_compacted:
         return {}
@@ -89,6 +89,7 @@ async def find_spare_batches(
     with suppress(*_UNREADABLE):
         async for batches in read_batches(storage, segment, segment.end_offset):
             fillers_and_markers += _controls(batches)
+        # A filler is represented by its `_Place`.
         if fillers := {each for each in fillers_and_markers if isinstance(each, _Place)}:
             spares = await _batches_at(storage, others, fillers)
             snapshot = await read_index(storage, segment, IndexType.PRODUCER_SNAPSHOT)
@@ -122,6 +123,7 @@ async def _batches_at(
         with suppress(*_UNREADABLE):
             async for batches in read_batches(storage, segment, end_offset):
                 for batch in batches:
+                    # The batch's bytes in the log. This also moves `position` to the next batch.
                     positions = range(position, position := position + batch.size_bytes)
                     if not batch.is_control and (place := _Place.of(batch)) in places:
                         validate_crc(batch)
@@ -137,15 +139,18 @@ def _usable(
 ) -> dict[int, SpareBatch]:
     """Returns, by base offset, the spares that can safely replace their fillers.
 
-    A transactional spare is left out unless its transaction commits in the segment, or is known to
-    be open at the segment's end. A log that lost a batch with its segment may not know the
-    transaction, so that no index would hide the batch after an abort.
+    A spare outside any transaction is always safe. A transactional spare is safe only if its
+    transaction commits in the segment, or is known to be open at the segment's end. The log that
+    lost the batch may not know its transaction. If that transaction aborted, no index would then
+    hide the batch from consumers.
 
     Args:
         controls: The segment's fillers and transaction markers, in offset order.
         open_at_end: By producer id, the first offset of its transaction that is open at the end.
     """
-    # Walking backwards, `safe_from` has the lowest offset at which each producer's spares are safe.
+    # Walk backwards, so that a transaction's marker comes before its batches. `safe_from` maps a
+    # producer id to the lowest offset at which that producer's spares are safe. Below a commit
+    # marker all offsets are safe (0), and below an abort marker none are (no key).
     usable, safe_from = {}, dict(open_at_end)
     for control in reversed(controls):
         if isinstance(control, _Marker):

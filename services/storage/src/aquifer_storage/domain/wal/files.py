@@ -76,21 +76,27 @@ class WalFiles:
         max_transfers: int,
         require_store: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        # Three views of the same store, each with the rate and concurrency limits of its work.
         self._writing, self._reading, self._verifying = (
             LimitedObjectStore(objects, limits, work)
             for work in (Work.COPY, Work.FETCH, Work.VERIFY)
         )
+        # New files go through `writer`, which repeats a slow request. It applies no limits, so
+        # `_upload_gate` does.
         self._writer = writer
         self._upload_gate = limits.of(Work.COPY)
         self._deleter = deleter
         self._keys = WalKeys(key_prefix)
         self._ring = key_ring
+        # The first check raises unless the store may be changed. The second raises only if this is
+        # the wrong store.
         self._require_identity = require_identity
         self._require_store = require_store or require_identity
         self._cache: LoadingCache[WalAddress, WalObject] = LoadingCache(cache_bytes, _weight)
         self._outlines: LRUCache[WalAddress, Outline] = LRUCache(
             _OUTLINES_BYTES, lambda outline: min(outline.memory_bytes, _OUTLINES_BYTES)
         )
+        # Small files have their own upload slots, so that they do not wait for large ones.
         self._small_uploads = WeightedSemaphore(max_transfers)
         self._large_uploads = WeightedSemaphore(max_transfers)
         self._downloads = asyncio.Semaphore(max_transfers)
@@ -130,6 +136,7 @@ class WalFiles:
                 await self._upload_gate.pay(len(stored.data))
                 written = await self._writer.create(key, stored.data)
             if not written:
+                # The file exists, which is harmless if an earlier request wrote the same records.
                 existing = await self._load(address, self._reading)
                 if not await self._threads.run(_same_content, stored, existing):
                     raise InvalidRequestError(
@@ -149,9 +156,11 @@ class WalFiles:
     async def _by_section(self, address: WalAddress, position: int, size: int) -> Buffer | None:
         """Reads a range by downloading only the sections that it touches.
 
-        Returns None if the caller should read the whole file instead. That is so if there is no
-        outline, the outline advises it, or a section is missing or damaged, which the whole read
-        then reports.
+        Returns None if the caller should download the whole file instead, which is so if:
+
+        - The file has no outline.
+        - Reads have asked for so much of the file that a whole download pays.
+        - The range is invalid, or the file is missing or damaged. The whole read reports the error.
         """
         outline = self._outlines.get(address)
         if outline is None or (wanted := outline.range_for(position, size)) is None:
@@ -177,6 +186,7 @@ class WalFiles:
 
         stored = await self._cache.get(address, download)
         try:
+            # Decryption, and the checksums of a large range, are too slow for the event loop.
             is_cheap = stored.cipher is None and (stored.is_verified or size <= _INLINE_BYTES)
             if is_cheap:
                 return stored.read(position, size)
@@ -188,8 +198,8 @@ class WalFiles:
     async def scan(self, cluster_id: str) -> AsyncIterator[WalFile]:
         """Lists a cluster's files, without their partitions.
 
-        It does not require that this database owns the cluster, because a rebuild lists before
-        that.
+        It requires the right store, but not that this database owns the cluster. A rebuild lists
+        the files before its database becomes the owner.
         """
         await self._require_store()
         async for info in self._verifying.list_objects(self._keys.of_cluster(cluster_id)):
@@ -312,6 +322,7 @@ async def _receive(
     piece, start = memoryview(b""), 0
     for partition, size in sizes:
         pieces, end = [], start + size
+        # While the section reaches past this piece, take the piece's rest and go to the next piece.
         while end > len(piece):
             if start < len(piece):
                 pieces.append(piece[start:])

@@ -82,6 +82,7 @@ class Footer:
             raise PositionOutOfRangeError(
                 f"cannot read {size} bytes at {position} of WAL file {self.identity}, which has {end}"
             )
+        # For the range's first and last byte, `bisect_right` gives the section's index plus one.
         first, last = (
             bisect_right(self.sections, at, key=lambda section: section.position)
             for at in (position, position + size - 1)
@@ -99,9 +100,10 @@ class WalObject:
     is_verified: bool = False
 
     def read(self, position: int, size: int) -> memoryview:
-        """Record bytes of a range, after verifying the sections that it touches."""
+        """Returns the record bytes of a range, after verifying the sections that it touches."""
         indexes = self.footer.covering(position, size)
         if self.cipher is None:
+            # Without encryption, a position is also an index into the stored bytes.
             data = memoryview(self.data)
             if self.is_verified:
                 return data[position : position + size]
@@ -109,6 +111,7 @@ class WalObject:
                 if crc32c(data[section.position : section.position + section.size]) != section.crc:
                     raise self._corrupt_section(section)
             return data[position : position + size]
+        # An encrypted section can only be decrypted whole. Cut the range out afterwards.
         sections = [self.section(index) for index in indexes]
         start = position - self.footer.sections[indexes[0]].position
         return memoryview(b"".join(sections))[start : start + size]
@@ -156,7 +159,9 @@ def encode(
     position = 0
     for partition, pieces in sections:
         stored = pieces if cipher is None else [cipher.seal(_content_position(position), pieces)]
-        crc, size = 0, len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
+        # The size counts record bytes, and the checksum covers the stored bytes.
+        size = len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
+        crc = 0
         for piece in stored:
             crc = crc32c(piece, crc)
         body += stored
@@ -210,6 +215,7 @@ def decode_footer(identity: str, tail: bytes, object_bytes: int) -> Footer:
         raise _corrupt(identity, "the footer is malformed") from error
     if footer.identity != identity:
         raise _corrupt(identity, f"the footer belongs to {footer.identity!r}")
+    # The footer must list a section, have no bytes left over, and account for the whole object.
     if not footer.sections or reader.at != len(data) or footer.body_bytes + size != object_bytes:
         raise _corrupt(identity, "its size does not match the footer")
     return footer
@@ -241,10 +247,12 @@ def _parse(identity: str, reader: _Reader) -> Footer:
     stored_identity, key_id, algorithm = (reader.prefixed().decode() for _ in range(3))
     key = WrappedKey(key_id=key_id, algorithm=algorithm, data=reader.prefixed())
     sections = []
+    # `cursor` is an index into the footer's bytes. `position` is where the next section's records
+    # begin, which the footer does not store.
     data, position, cursor = reader.data, 0, reader.at
     for _ in range(count):
         topic_id, partition_number, size, crc, topic_length = _SECTION.unpack_from(data, cursor)
-        cursor += _SECTION.size + topic_length
+        cursor += _SECTION.size + topic_length  # The topic's name follows the fixed fields.
         partition = shared_partition(
             topic_id, data[cursor - topic_length : cursor].decode(), partition_number
         )

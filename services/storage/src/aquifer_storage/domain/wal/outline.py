@@ -36,15 +36,17 @@ class Outline:
         return _OVERHEAD_BYTES + _SECTION_BYTES * len(self._crcs)
 
     def range_for(self, position: int, size: int) -> slice | None:
-        """Returns the range of the stored object that a read needs, or None to download the whole file.
+        """Returns the range of the stored object that has the sections which a read needs.
 
-        A whole download is worthwhile again once reads have asked for half the file since the last
-        one. Readers who take turns, each with its own partition, then cause a few downloads in all
-        instead of one each. An invalid range also gives None.
+        Returns None if the caller should download the whole file instead. That pays once reads have
+        asked for more than half of the file since its last whole download. Many readers, each with
+        its own partition, then cause only a few whole downloads, and not one each.
         """
         end = self._positions[-1]
-        if 2 * (self.asked_bytes + size) > end or not 0 <= position < position + size <= end:
+        if 2 * (self.asked_bytes + size) > end:
             return None
+        if not 0 <= position < position + size <= end:
+            return None  # The read of the whole file reports the invalid range.
         indexes = self._covering(position, size)
         return slice(self._stored_position(indexes.start), self._stored_position(indexes.stop))
 
@@ -54,7 +56,8 @@ class Outline:
         `stored` is the part of the object that `range_for` has named for the same range.
         """
         indexes = self._covering(position, size)
-        base, sections = self._stored_position(indexes.start), []
+        base = self._stored_position(indexes.start)  # Where `stored` begins in the object.
+        sections = []
         for index in indexes:
             start, end = self._stored_position(index), self._stored_position(index + 1)
             data = memoryview(stored)[start - base : end - base]
@@ -62,7 +65,8 @@ class Outline:
             if section is None:
                 return None
             sections.append(section)
-        return memoryview(b"".join(sections))[position - self._positions[indexes.start] :][:size]
+        skipped_bytes = position - self._positions[indexes.start]
+        return memoryview(b"".join(sections))[skipped_bytes:][:size]
 
     def _covering(self, position: int, size: int) -> range:
         first, last = (bisect_right(self._positions, at) for at in (position, position + size - 1))

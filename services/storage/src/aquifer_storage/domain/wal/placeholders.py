@@ -16,9 +16,10 @@ from aquifer_storage.domain.wal.keys import WalAddress
 async def read_placeholders(
     files: WalFiles, address: WalAddress
 ) -> list[tuple[TopicIdPartition, bytes]]:
-    """Returns each section's partition, with a placeholder for each of its batches, concatenated.
+    """Returns a pair for each section of a WAL file: its partition, and its batches' placeholders.
 
-    A corrupt section gets empty bytes.
+    A section has one partition's batches. Its placeholders are concatenated, and are empty bytes if
+    the section is corrupt.
 
     Raises:
         RemoteResourceNotFoundError: The file does not exist.

@@ -57,9 +57,12 @@ class Chunker:
     def __init__(self, metadata: RemoteLogSegmentMetadata, chunk_size_bytes: int) -> None:
         self._metadata = metadata
         self._chunk_size_bytes = chunk_size_bytes
+        # The position in the log after the last whole batch, and that batch's last offset.
         self._position = 0
         self._last_offset = metadata.start_offset - 1
+        # The chunk that is being filled.
         self._chunk: Chunk | None = None
+        # The beginning of a batch whose rest is in a later piece.
         self._partial_batch = bytearray()
 
     def feed(self, piece: Buffer) -> Iterator[Chunk]:
@@ -74,6 +77,7 @@ class Chunker:
             view = memoryview(bytes(view))
         start = 0
         if self._partial_batch:
+            # The previous piece ended inside a batch, so complete that batch first.
             start = self._extend_partial_batch(view)
             if self._missing_bytes():
                 return
@@ -128,7 +132,8 @@ class Chunker:
 
         An incomplete batch at the end becomes the partial batch, which the next piece continues.
         """
-        # Adjacent batches are appended to a chunk as one slice, which begins at `run_start`.
+        # Batches are not appended one by one. `view[run_start:end]` has those that belong to the
+        # open chunk, and is appended as one slice when the chunk is full or the view ends.
         run_start = end = 0
         for header, start, end in self._headers(view):
             chunk = self._chunk_for(header, run_start)
@@ -158,15 +163,13 @@ class Chunker:
             raise self._corrupt(error.message) from error
 
     def _chunk_for(self, header: BatchHeader, run_start: int) -> Chunk:
-        """Returns the open chunk, after extending its offsets and timestamp with a batch's.
+        """Checks a batch's offsets, notes its offsets and timestamp in the open chunk, and returns it.
 
         If no chunk is open, a new one starts at `run_start`, a position in the current piece. The
         caller appends the batch's bytes.
         """
-        first, last = (
-            header[Field.BASE_OFFSET],
-            header[Field.BASE_OFFSET] + header[Field.LAST_OFFSET_DELTA],
-        )
+        first = header[Field.BASE_OFFSET]
+        last = first + header[Field.LAST_OFFSET_DELTA]
         self._check_offsets(first, last)
         chunk = self._chunk
         if chunk is None:

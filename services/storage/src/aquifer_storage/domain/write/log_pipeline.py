@@ -66,7 +66,7 @@ class LogPipeline:
         self._chunk_size_bytes = chunk_size_bytes
         self._threads = threads
         self._budget = budget
-        self._ahead_bytes = 0
+        self._ahead_bytes = 0  # The budget that is reserved for the second chunk, if any.
         self._digest = hashlib.sha256()
         self._log = CopiedLog()
 
@@ -95,8 +95,8 @@ class LogPipeline:
     async def _encoded(self, source: LogSource, upload: LogUpload) -> AsyncGenerator[_EncodedChunk]:
         """Yields the encoded chunks in order.
 
-        If the budget allows it, the next chunk is being encoded while the caller handles the last
-        one.
+        If the budget has room for a second chunk, it works one chunk ahead: it starts encoding
+        chunk 5 before it yields chunk 4. Otherwise it yields each chunk before it receives the next.
         """
         encoding: asyncio.Task[_EncodedChunk] | None = None
         number = 0
@@ -121,6 +121,7 @@ class LogPipeline:
                 await asyncio.wait([encoding])
 
     def _may_work_ahead(self) -> bool:
+        """Tries to reserve budget for a second chunk, and returns whether that reservation is held."""
         if not self._ahead_bytes and self._budget.try_reserve(self._chunk_size_bytes):
             self._ahead_bytes = self._chunk_size_bytes
         return bool(self._ahead_bytes)

@@ -60,12 +60,13 @@ class LogUpload:
         self._replaces = replaces
         self._is_copied = is_copied
         self._end = b""  # The last `_END_BYTES` bytes that were appended.
+        # Whether the whole object fits one buffer, which is sent in one request.
         self.is_single = max_size_bytes <= options.single_put_max_bytes
         self._buffer_bytes = max_size_bytes if self.is_single else options.part_size_bytes
-        self._buffer: PartBuffer | None = None
-        self._upload: ObjectUpload | None = None
-        self._parts = 0
-        self._slots = WeightedSemaphore(1)
+        self._buffer: PartBuffer | None = None  # The buffer that is being filled.
+        self._upload: ObjectUpload | None = None  # The multipart upload, from its first part on.
+        self._parts = 0  # The number of parts started so far.
+        self._slots = WeightedSemaphore(1)  # One permit for each part in flight.
         self._tasks = asyncio.TaskGroup()
         self.stored_bytes = 0
         self.is_visible = False
@@ -113,7 +114,9 @@ class LogUpload:
             while rest:
                 await self.make_room()
                 copied_bytes = self._fill(rest)
-                self._end = (self._end + bytes(rest[:copied_bytes][-_END_BYTES:]))[-_END_BYTES:]
+                # Remember the object's last bytes, by which a multipart upload is recognised later.
+                copied_end = bytes(rest[:copied_bytes][-_END_BYTES:])
+                self._end = (self._end + copied_end)[-_END_BYTES:]
                 self.stored_bytes += copied_bytes
                 rest = rest[copied_bytes:]
 
@@ -133,7 +136,9 @@ class LogUpload:
             await self._slots.acquire()  # granted once no part is in flight
         # Set before the request, because one that fails may still have created the object.
         self.is_visible = True
-        if not await self._make_visible(sha256) and not await self._accepts_existing():
+        is_created = await self._make_visible(sha256)
+        # An object that already exists is acceptable if it has this upload's bytes.
+        if not is_created and not await self._accepts_existing():
             self.is_visible = False
             raise ConcurrentCopyError(f"another copy has written {self._key}")
 
@@ -157,21 +162,24 @@ class LogUpload:
     async def _accepts_existing(self) -> bool:
         """Returns whether the object that already exists can count as this upload's.
 
-        It can if it is our own write whose response was lost, or has identical bytes. A copy with
-        different compression or encryption has a different size or content, and must not be
-        overwritten, since that copy may be about to finish.
+        The object counts if it has this upload's bytes, for example because it is our own write
+        whose response was lost. An object with other bytes is from a copy with different
+        compression or encryption. It must not be overwritten, since that copy may be about to
+        finish.
 
-        For a multipart upload it suffices to compare the last bytes, because the store confirmed
-        each part. The store has not confirmed a single-request object, so that is compared in full,
-        or rewritten where overwriting is safe.
+        This may write to the store: see the last case below.
         """
         if self._is_copied is not None and await self._is_copied():
             return False
         if await self._objects.size_bytes(self._key) != self.stored_bytes:
             return False
         if self._upload is not None or self._buffer is None:
+            # The store has verified each part of a multipart upload, so comparing the last bytes
+            # suffices. An upload without a buffer is empty.
             position = self.stored_bytes - len(self._end)
             return await self._objects.get(self._key, position, len(self._end)) == self._end
+        # The store has not confirmed the checksum of a single request. So compare the whole object
+        # or, if all copies of this log have the same bytes, simply write it again.
         if not self._replaces:
             return await is_stored(self._objects, self._key, self._buffer.data)
         written = await self._objects.put(self._key, self._buffer.data)

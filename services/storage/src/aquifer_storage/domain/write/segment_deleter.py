@@ -43,6 +43,8 @@ class SegmentDeleter:
         is_ours = await self._delete_objects(keys)
         if is_whole:
             return is_ours
+        # Abort only uploads that are ours. The proof is that the segment's objects were ours, that
+        # no other program can start uploads in this store, or that a claim exists.
         if is_ours or self._claims is None or await self._claims.is_claimed(keys.log):
             return await self._objects.abort_uploads(keys.log) > 0 or is_ours
         return False
@@ -50,8 +52,8 @@ class SegmentDeleter:
     async def _delete_objects(self, keys: SegmentKeys) -> bool:
         """Deletes a segment's objects if they are provably ours, and returns whether any of ours existed.
 
-        A stamped log proves it for all of them. If an object is found unstamped, our manifest must
-        exist.
+        A stamp on the log is proof for all the objects. Without that, either every existing object
+        must be stamped, or our manifest must be beside them.
         """
         # By key: True if stamped, False if unstamped, and None if the object does not exist.
         stamps = {keys.log: await self._objects.is_stamped(keys.log)}

@@ -90,8 +90,11 @@ class SegmentWriter:
         self._options = options
         self._threads = threads
         self._writer_version = writer_version
+        # Records which multipart uploads are ours; None if no other program can start any.
         self._claims = claims
         self._speed = speed
+        # Tells which cluster to name in a new manifest. Without a metadata service, this and the
+        # trash are None.
         self._owner = owner
         self._trash = trash
         self._deleter = SegmentDeleter(deleting or objects, claims)
@@ -99,7 +102,9 @@ class SegmentWriter:
         self.budget = PartBudget(
             options.upload_budget_bytes, options.ahead_bytes, options.held_bytes
         )
+        # Within this process, a segment's copy, rewrap and deletion exclude each other.
         self._locks: KeyedLocks[RemoteLogSegmentId] = KeyedLocks()
+        # Owns the clean-ups of failed copies, which continue if their caller is cancelled.
         self._cleanups = TaskOwner()
 
     def room(
@@ -107,8 +112,9 @@ class SegmentWriter:
     ) -> AbstractAsyncContextManager[None]:
         """Returns a context that reserves a copy's memory, apart from its upload buffers.
 
-        That is `small_bytes`, the size of the indexes and other small parts, and one chunk. After
-        the log is uploaded, the chunk's share is reused to encrypt and join the index bundle.
+        A copy holds its indexes and other small parts (`small_bytes`) throughout. In addition it
+        first holds one chunk of the log, and afterwards the index bundle. Building the bundle takes
+        one more copy of the small parts, or two if they are encrypted.
         """
         topic = self._options.of_topic(metadata.topic_id_partition.topic)
         chunk_bytes = min(metadata.segment_size_bytes, topic.chunk_size_bytes)
@@ -171,9 +177,9 @@ class SegmentWriter:
     def _may_skip_lookup(self, metadata: RemoteLogSegmentMetadata) -> bool:
         """Returns whether a copy may start without first looking for an existing manifest.
 
-        The conditional write of the log then detects an earlier copy. A repeated copy uploads
-        needlessly in that case, so the log must be small. All copies must also be byte-identical,
-        which means neither compressed nor encrypted.
+        Skipping the lookup saves a request. An earlier copy is then noticed only when the log's
+        conditional write fails, after a needless upload. So the log must be small. All copies of it
+        must also be byte-identical, which means neither compressed nor encrypted.
         """
         largest_bytes = min(_SKIP_LOOKUP_MAX_BYTES, self._options.single_put_max_bytes)
         return metadata.segment_size_bytes <= largest_bytes and self._transforms.is_identity(
@@ -192,6 +198,7 @@ class SegmentWriter:
         topic = self._options.of_topic(metadata.topic_id_partition.topic)
         transform = await self._transforms.begin(metadata)
         skipped_lookup = self._may_skip_lookup(metadata)
+        # Encryption adds a few bytes to each chunk, so the object can be larger than the log.
         max_chunks = metadata.segment_size_bytes // topic.chunk_size_bytes + 1
         max_bytes = metadata.segment_size_bytes + max_chunks * transform.overhead_bytes
         pipeline = LogPipeline(
@@ -210,10 +217,11 @@ class SegmentWriter:
         try:
             async with copy_deadline(self._options.copy_timeout_s):
                 if self._claims is not None and not upload.is_single:
+                    # Record that this multipart upload is ours, so that a sweep may abort it.
                     await self._claims.claim(keys.log)
                 async with upload:
                     log = await pipeline.run(data.log_segment, upload)
-                if not upload.is_confirmed:
+                if not upload.is_confirmed:  # The store did not confirm the object's checksum.
                     await self._check_stored_size(keys.log, log.stored_bytes)
                 table = RemoteLogIndex(log.chunks)
                 copied = await self._finish(metadata, data, log, table, transform, owner=owner)
@@ -254,8 +262,9 @@ class SegmentWriter:
     async def _check_still_there(self, copied: StoredManifest) -> None:
         """Deletes the new manifest and raises if another process has deleted the log meanwhile.
 
-        A deletion removes the manifest, the log, and then the manifest again. So if it missed this
-        manifest, the log is gone. Another copy's cleanup never deletes a log that has a manifest.
+        A deletion removes the manifest, the log, and then the manifest again. So a concurrent
+        deletion either removes the new manifest too, or has removed the log before this check. The
+        cleanup of another failed copy is no danger: it never deletes a log that has a manifest.
         """
         if await self._withdraw_if_log_missing(copied.keys):
             raise ConcurrentUpdateError(
@@ -285,6 +294,7 @@ class SegmentWriter:
         A small bundle goes inside the manifest. Without `owner`, metadata is asked who owns the
         topic.
         """
+        # Small indexes are bundled on the event loop, and large ones in a thread.
         if index_bytes(data) <= self._options.manifest_bundle_max_bytes:
             bundle = build_bundle(metadata, data, table, transform)
         else:
@@ -338,14 +348,14 @@ class SegmentWriter:
     async def _clean_up(self, metadata: RemoteLogSegmentMetadata, upload: LogUpload) -> None:
         """Deletes what a failed copy wrote, unless another copy of the same id has succeeded.
 
-        This may delete what another copy has just written, so no copy may succeed afterwards. A
-        marker at the manifest's key ensures that. It stays until the caller deletes the segment or
-        the sweep removes it. Errors are only logged.
+        A concurrent copy of the same id uses the same keys, so this may delete that copy's log. It
+        therefore first writes a marker at the manifest's key (`abandon`), which keeps any copy from
+        succeeding. The marker stays until the segment is deleted or swept. Errors are only logged.
         """
         try:
             async with asyncio.timeout(self._options.cleanup_timeout_s):
                 await upload.abort()
-                if not upload.is_visible:
+                if not upload.is_visible:  # This copy has created no object.
                     return
                 keys = self._keys.of(metadata)
                 if await self._manifests.abandon(keys, "copy failed"):
