@@ -78,15 +78,15 @@ async def migrate(
     concurrently; see `migrations.online_indexes`.
 
     Args:
-        revision: `head`, `base` or the name of one.
+        revision: `head`, `base` or the name of a revision.
         lock_wait_s: how long to wait for a migration that another process carries out.
         index_wait_s: how long an index build waits for other transactions; it does not block them.
 
     Raises:
         InvalidConfigurationError: PostgreSQL is too old, or the revision is unknown.
-        PreconditionError: the schema is newer than this service knows, a process before the
-            previous release runs, another migration holds the lock, or a table is in use for longer
-            than the lock timeout.
+        PreconditionError: the schema is newer than this service knows, a running process is older
+            than the previous release, another migration holds the lock, or a table is in use for
+            longer than the lock timeout.
         RemoteStorageUnavailableError: PostgreSQL is unavailable or the connection was lost; a retry
             resumes.
     """
@@ -94,8 +94,10 @@ async def migrate(
         (await database.read(describe_server)).check()
         current = await database.read(lambda connection: connection.run_sync(_current_revision))
         target = head_revision() if revision == "head" else revision
-        # Revisions are zero-padded numbers, so they compare correctly as text.
+        # Revisions are zero-padded numbers, so they compare correctly as text. "base" would sort
+        # after all of them, and is excluded.
         goes_beyond_previous_release = target > previous_release.SCHEMA and target != "base"
+        # A rolling upgrade is possible only from the previous release, so no older process may run.
         if current is not None and current < target and goes_beyond_previous_release:
             await check_may_migrate(database, current)
     if revision == "head" and current == head_revision():
@@ -113,7 +115,7 @@ async def migrate(
     try:
         async with engine.connect() as connection, _migration_lock(connection, lock_wait_s):
             await connection.run_sync(_refuse_newer)
-            await connection.rollback()
+            await connection.rollback()  # Ends the transaction that the check has begun.
             await _run_with_lock_timeout(connection, revision, index_wait_s)
     except DBAPIError as error:
         message = f"cannot migrate the database schema: {describe(error.orig)}"
@@ -202,9 +204,10 @@ async def _migration_lock(connection: AsyncConnection, wait_s: float) -> AsyncIt
 async def _acquire(connection: AsyncConnection, function: str, wait_s: float) -> None:
     """Polls for the migration lock with the SQL `function`, and raises `PreconditionError` after `wait_s`.
 
-    It must keep no snapshot meanwhile, because the other migration's concurrent index build would
-    wait for it. A blocking call would keep one, and so would the portal of a statement with bound
-    parameters.
+    The session must hold no snapshot while it waits. The other migration may be building an index
+    concurrently, and such a build waits for all older snapshots. A blocking lock call would hold a
+    snapshot, so this function polls. A statement with bound parameters would hold one too, so the
+    lock's key is written into the SQL.
     """
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + wait_s
@@ -235,7 +238,8 @@ async def _run_with_lock_timeout(
                 ),
                 reason=ErrorReason.DATABASE_UNAVAILABLE,
             ) from cause
-        if getattr(getattr(cause, "orig", None), "sqlstate", None) not in _LOCK_FAILURES:
+        driver_error = getattr(cause, "orig", None)
+        if getattr(driver_error, "sqlstate", None) not in _LOCK_FAILURES:
             raise
         raise await _lock_timeout_error(connection) from error
 
@@ -300,7 +304,8 @@ def _run(connection: Connection, revision: str, index_wait_s: float) -> None:
     else:
         command.upgrade(configuration, revision)
         if current is None:
-            # The comment tells a new schema from an old one that ignores the DSN's `options`.
+            # Mark the new tables as created with the DSN's `options`, such as `search_path`, in
+            # effect. Tables without this SQL comment may be in a schema that ignores those options.
             connection.execute(text(f"COMMENT ON TABLE alembic_version IS '{SEARCH_PATH_MARK}'"))
 
 

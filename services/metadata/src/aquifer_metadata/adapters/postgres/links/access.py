@@ -55,37 +55,56 @@ async def copy_access(
         for source_link in source_links
     }
     all_copying = set[str]().union(*copying_by_link.values())
+    all_promoted = {row.name for source_link in source_links for row in source_link.promoted}
+    # The scope groups this cluster's topics: those that this link is copying, those that have
+    # moved here from the source, and those that no link from the source is copying.
     scope = AccessScope(
         copying=copying_by_link[stored.link.name],
-        promoted={row.name for source_link in source_links for row in source_link.promoted}
-        - all_copying,
+        promoted=all_promoted - all_copying,
         foreign=set(await connection.scalars(select(topic.c.name))) - all_copying,
         copies_shared=stored.link.copies_shared_access,
     )
     if acls is not None:
-        # A fence denies writes at the source, and must not deny them here. The same ACL on a topic
-        # that is neither promoted nor fenced is the operator's, and is copied.
-        fences = set(map(fence_of, scope.promoted)).difference(map(acl_from_pb, stored.acls))
-        fences.update(fence_of(name) for source_link in source_links for name in source_link.fenced)
-        acls = set(acls) - fences
+        acls = set(acls) - _fences(stored, source_links, scope.promoted)
     return await _apply(connection, stored, scope, acls, quotas, is_covered=is_covered)
+
+
+def _fences(
+    stored: pb.StoredLink, source_links: Collection[pb.StoredLink], promoted: Collection[str]
+) -> set[Acl]:
+    """Returns the ACLs that count as fences at the source, and so must not be copied.
+
+    A fence denies all writes to a topic at the source, and must not deny them here. The result has
+    the fence of each `promoted` topic, and of each topic that one of `source_links` lists as
+    fenced. On any other topic, an ACL that equals a fence is the operator's, and is copied.
+    """
+    fences = set(map(fence_of, promoted))
+    # An ACL that the link has already copied does not become a fence by the topic's promotion.
+    fences.difference_update(map(acl_from_pb, stored.acls))
+    for source_link in source_links:
+        fences.update(map(fence_of, source_link.fenced))
+    return fences
 
 
 async def release_access(
     connection: AsyncConnection, stored: pb.StoredLink, deleted: Collection[str]
 ) -> pb.CopyAccessResponse | None:
-    """Removes or hands over the ACLs and quotas of a link that is being deleted, and returns those removed.
+    """Cleans up the ACLs and quotas of a link that is being deleted, and returns the removed ones.
 
-    `deleted` names the topics that are deleted with the link. Links from one source share the
-    quotas and the ACLs of groups and prefixes, which the first link to copy them has added. A
-    sibling therefore inherits all but the ACLs of the deleted topics.
+    `deleted` names the topics that are deleted with the link. Quotas, group ACLs and prefix ACLs
+    are *shared*: all links from one source need them, but only the first link to copy them lists
+    them. There are three cases:
 
-    If the link has promoted a topic, nothing is removed and the result is None.
+    - The link has promoted a topic. Nothing is removed, and the result is None.
+    - The link has a sibling. The ACLs of the deleted topics are removed, and the sibling inherits
+      the other ACLs and the quotas.
+    - Otherwise all of the link's ACLs and quotas are removed.
     """
     siblings = await _siblings(connection, stored)
     if stored.promoted:
-        # Clients that have moved here may rely on the shared ACLs and quotas. The siblings will not
-        # know of this link's promotions, so they give up the shared ones and never remove them.
+        # Clients that have moved here may rely on the shared ACLs and quotas. Once this link is
+        # gone, the siblings cannot know of those clients. The shared ACLs and quotas are therefore
+        # taken off the siblings' lists, so that no sibling ever removes them.
         for sibling in siblings:
             single_topic_acls = [
                 row for row in map(acl_from_pb, sibling.acls) if topic_of(row) is not None
@@ -95,18 +114,16 @@ async def release_access(
             await rows.save_link(connection, sibling)
         return None
     if siblings:
-        heir, link_acls, deleted_topics = (
-            siblings[0],
-            set(map(acl_from_pb, stored.acls)),
-            set(deleted),
-        )
+        heir = siblings[0]
+        link_acls = set(map(acl_from_pb, stored.acls))
+        deleted_topics = set(deleted)
         inherited = {entry for entry in link_acls if topic_of(entry) not in deleted_topics}
         _set_acls(heir, inherited.union(map(acl_from_pb, heir.acls)))
         _set_acls(stored, link_acls - inherited)
         heir.quotas.extend(stored.quotas)
         stored.ClearField("quotas")
         await rows.save_link(connection, heir)
-    # Following a source without ACLs and quotas removes those that the link still lists.
+    # Remove what the link still lists, by pretending that the source has no ACLs and no quotas.
     scope = AccessScope(copying=(), promoted=(), foreign=())
     return await _apply(connection, stored, scope, (), {})
 
@@ -131,13 +148,16 @@ async def _apply(
     *,
     is_covered: Callable[[Acl], bool] = lambda _: True,
 ) -> pb.CopyAccessResponse:
-    """Follows the source's `acls` and `quotas`, and returns what was changed and what was withheld.
+    """Copies the source's `acls` and `quotas`, and returns what was changed and what was withheld.
 
-    An argument that is None leaves this cluster's ACLs or quotas unchanged.
+    An argument that is None leaves this cluster's ACLs or quotas unchanged. Only an ACL that
+    `is_covered` accepts can be removed. The response counts the withheld ACLs that the link's
+    topics have no substitute for (`scope.missing`), and lists the first `_NAMED_ACLS` of them.
     """
-    added, removed = (
-        ((), ()) if acls is None else await _copy_acls(connection, stored, scope, acls, is_covered)
-    )
+    added: Collection[Acl] = ()
+    removed: Collection[Acl] = ()
+    if acls is not None:
+        added, removed = await _copy_acls(connection, stored, scope, acls, is_covered)
     changed = {} if quotas is None else await _copy_quotas(connection, stored, scope, quotas)
     return pb.CopyAccessResponse(
         added_acls=map(acl_to_pb, added),

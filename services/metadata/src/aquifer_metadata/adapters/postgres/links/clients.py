@@ -134,15 +134,21 @@ async def copy_offsets(
 ) -> pb.CopyGroupOffsetsResponse:
     """Stores the source's group offsets, and names the groups whose offsets here still differ.
 
-    A negative offset removes the copied one. Consumer groups that have members here are left alone,
-    and are reported as active. An offset that was committed here only moves forward; a group that
-    is ahead of the source is reported as advanced.
+    A negative offset in `offsets` removes the offset that was copied earlier. A copied offset
+    follows the source in both directions, but an offset that was committed here only moves forward.
+
+    The response has:
+
+    - `active_groups`: the consumer groups that were not updated, because they have members here.
+    - `advanced_groups`: the groups whose own offsets here are ahead of the source's.
+    - `waiting_groups`: by topic id, one active group whose offsets of that topic need an update.
     """
     advanced_share_groups: set[str] = set()
     if shares := [row for row in offsets if row.is_share]:
         await connection.execute(_FOLLOW_SHARES, _columns(shares))
         advanced_share_groups.update(await connection.scalars(_OWN_SHARES, _columns(shares)))
         offsets = [row for row in offsets if not row.is_share]
+    # There is one row for each group and topic whose offsets here differ from the source's.
     different = (await connection.execute(_DIFFERENT, _columns(offsets))).all()
     groups_to_update = {row.group_id for row in different if row.must_follow}
     states = await connection.execute(
@@ -257,6 +263,7 @@ async def read_settings(
     dynamic = {row.name: row.configs for row in await connection.execute(config_query)}
     response = pb.ReadClientSettingsResponse()
     for name, values in static_by_broker.items():
+        # Dynamic configs override static ones, and a broker's own override those for all brokers.
         response.brokers[int(name)].values.update(
             values | dynamic.get("", {}) | dynamic.get(name, {})
         )

@@ -94,9 +94,12 @@ async def check_may_delete(
 ) -> None:
     """Raises `PreconditionError` unless a link and its unpromoted `topics` can be deleted.
 
-    A link is never deleted while one of its topics is being promoted. Without `force`, it is also
-    kept if a fence may be left at the source, or if either cluster may have the only copy of a
-    record.
+    The deletion is always refused while one of the link's topics is being promoted. Without
+    `force`, the deletion is also refused in these cases:
+
+    - A fence may be left at the source.
+    - The source may have records that a promoted topic lacks.
+    - One of `topics` has records, and no recent report confirms that the source has them too.
     """
     name = stored.link.name
     status_hint = f"see `aquifer link status {shell_arguments(name)}`"
@@ -109,9 +112,11 @@ async def check_may_delete(
         )
     if force:
         return
+    # If the link's manager has not reported recently, the report is empty and confirms nothing.
     report = pb.LinkReport.FromString(await connection.scalar(_FRESH_REPORT, {"name": name}) or b"")
     if cause := _left_at_source(stored, report) or await _lost_copies(connection, stored):
         raise PreconditionError(cause, reason=ErrorReason.NOT_READY)
+    # `seen_ms` is 0 if the manager has never seen all of the topic's partitions at the source.
     confirmed_at_source = {
         topic.topic_id
         for topic in report.topics
@@ -135,13 +140,12 @@ async def check_may_delete(
 def _left_at_source(stored: pb.StoredLink, report: pb.LinkReport) -> str:
     """Describes what deleting the link would leave unnoticed at the source, with the remedy.
 
-    That is a fence, or records that a promoted topic may lack according to the manager's `report`.
-    Returns an empty string if there is neither.
+    The source may still have a fence. It may also have records that a promoted topic lacks: the
+    manager's `report` either shows such records, or cannot rule them out. Returns an empty string
+    if nothing would be left.
     """
-    link, topic_reports = (
-        stored.link,
-        {progress.topic_id: progress for progress in report.topics},
-    )
+    link = stored.link
+    topic_reports = {progress.topic_id: progress for progress in report.topics}
     if stored.fenced:
         return (
             f"writes to {stored.fenced[0]} may still be denied at the source; run "
@@ -152,10 +156,9 @@ def _left_at_source(stored: pb.StoredLink, report: pb.LinkReport) -> str:
     for promoted in stored.promoted:
         progress = topic_reports.get(promoted.topic_id)
         if progress is not None and progress.lag:
-            return (
-                f"only the source has {progress.left_behind or f'{progress.lag:,} offsets of {progress.name}'}; "
-                "copy those records yourself, and add --force"
-            )
+            missing = progress.left_behind or f"{progress.lag:,} offsets of {progress.name}"
+            return f"only the source has {missing}; copy those records yourself, and add --force"
+        # A lag of 0 counts only if the manager has seen the topic at the source without a problem.
         if progress is None or not progress.seen_ms or report.problem or progress.problem:
             cause = (
                 report.problem or (progress and progress.problem) or "no manager has looked lately"

@@ -136,7 +136,8 @@ async def raise_start(
     Raises:
         ConcurrentUpdateError: The link does not copy the partition.
     """
-    # This comes before the lock on the topic, because a topic's deletion locks in the same order.
+    # Tell the audit that the rise is deliberate. This write comes before the lock on the topic,
+    # because a topic's deletion takes the two locks in the same order.
     await declare_starts(connection, [DeclaredStart(where.topic_id, where.partition, offset)])
     await _lock_topics(connection, name, [where])
     version = (await take_partition(connection, where, None)).version
@@ -154,10 +155,11 @@ async def finish_segments(
     updates: Sequence[RemoteLogSegmentMetadataUpdate],
     origin: Mapping[str, Any],
 ) -> None:
-    """Marks copied segments as finished. Each must be the next segment of a different linked partition.
+    """Marks copied segments as finished, which appends them to their linked partitions.
 
-    Segments that are already finished are skipped. The usual case takes a fixed number of
-    statements, however many segments there are.
+    `updates` may have one segment for each partition, and that segment must continue the
+    partition's log. Segments that are already finished are skipped. One bulk statement normally
+    finishes all the segments.
 
     Raises:
         ConcurrentUpdateError: The link does not copy a partition, or a segment was rolled back or
@@ -176,7 +178,7 @@ async def finish_segments(
         (from_uuid(row.topic_id), row.partition, row.segment.segment_id): row.segment
         for row in found
     }
-    to_finish = []
+    to_finish = []  # Each entry has an update, the updated segment, and its partition's epoch.
     for update, extent in zip(updates, await _extents(connection, partitions), strict=True):
         where = update.segment_id.topic_id_partition
         row = rows.get((where.topic_id, where.partition, segment_uuid(update.segment_id)))
@@ -193,10 +195,21 @@ async def finish_segments(
     for index, (update, segment, epoch) in enumerate(to_finish):
         # The bulk statement skips a segment that overlaps segments below the log start.
         if index not in applied_indexes:
-            partition = await take_partition(connection, segment.topic_id_partition, None)
-            step = {"from_state": int(_STARTED), "reason": update.reason, **origin}
-            step |= {"writer_leader_epoch": epoch, "version": partition.version}
-            await apply_update(connection, _STARTED, _FINISHED, segment_values(segment) | step)
+            await _finish_one(connection, segment, update, epoch, origin)
+
+
+async def _finish_one(
+    connection: AsyncConnection,
+    segment: RemoteLogSegmentMetadata,
+    update: RemoteLogSegmentMetadataUpdate,
+    leader_epoch: int,
+    origin: Mapping[str, Any],
+) -> None:
+    """Marks one segment as finished, without the bulk statement."""
+    partition = await take_partition(connection, segment.topic_id_partition, None)
+    step = {"from_state": int(_STARTED), "reason": update.reason, **origin}
+    step |= {"writer_leader_epoch": leader_epoch, "version": partition.version}
+    await apply_update(connection, _STARTED, _FINISHED, segment_values(segment) | step)
 
 
 async def _lock_topics(
@@ -270,31 +283,52 @@ async def seal_topics(
         link_topic = link_topics.get(final.topic.topic_id)
         if link_topic is None or link_topic.linked.is_sealed:
             raise ConcurrentUpdateError(f"{final.topic.name} is not being copied")
-        info, topic_uuid = link_topic.info, to_uuid(link_topic.info.topic_id)
+        info = link_topic.info
         if protection_of(info.configs) is None and not is_forced:
             raise ConcurrentUpdateError(
                 f"the link's manager has not said whether the source protects {info.name}; finish the upgrade"
             )
-        sealed_state = str(link_topic.linked._replace(is_sealed=True))
-        await _set_configs(changes, topic_uuid, {**info.configs, LINKED: sealed_state})
-        partitions = [(topic_uuid, partition.partition) for partition in info.partitions]
-        await start_logs(connection, partitions, chooser.choose(len(partitions)))
-        logs = sorted(await connection.execute(_CONTINUE_EPOCHS, {"topic_id": topic_uuid}))
-        bounds = [(start, end) for _, start, end in logs]
-        expected = list(zip(final.start_offsets, final.end_offsets, strict=False))
-        if expected and expected != bounds:
-            raise ConcurrentUpdateError(
-                f"the segments of {info.name} do not have the offsets that were copied; see `aquifer status`"
-            )
-        await connection.execute(_REWIND_GROUPS, {"topic_id": topic_uuid, "topic": info.name})
-        await adopt_offsets(connection, topic_uuid)
-        await update_partitions(
-            connection,
-            [
-                ((topic_uuid, partition.partition), homes.converted(partition))
-                for partition in info.partitions
-            ],
+        await _seal_topic(changes, link_topic, final, chooser)
+    _record_promoted(stored, finals)
+
+
+async def _seal_topic(
+    changes: ClusterTransaction, link_topic: OwnTopic, final: pb.FinalTopic, chooser: ShardChooser
+) -> None:
+    """Marks a linked topic as sealed, starts its logs in the journal, and gives it homes.
+
+    Raises:
+        ConcurrentUpdateError: The logs do not start and end at the offsets in `final`.
+    """
+    connection, info = changes.connection, link_topic.info
+    topic_uuid = to_uuid(info.topic_id)
+    sealed_state = str(link_topic.linked._replace(is_sealed=True))
+    await _set_configs(changes, topic_uuid, {**info.configs, LINKED: sealed_state})
+    partitions = [(topic_uuid, partition.partition) for partition in info.partitions]
+    await start_logs(connection, partitions, chooser.choose(len(partitions)))
+    # Each new log takes its partition's leader epoch. The statement returns the logs' bounds.
+    logs = sorted(await connection.execute(_CONTINUE_EPOCHS, {"topic_id": topic_uuid}))
+    bounds = [(start, end) for _, start, end in logs]
+    # A forced promotion names no offsets, and takes the logs as they are.
+    expected = list(zip(final.start_offsets, final.end_offsets, strict=False))
+    if expected and expected != bounds:
+        raise ConcurrentUpdateError(
+            f"the segments of {info.name} do not have the offsets that were copied; see `aquifer status`"
         )
+    # A group whose offset is beyond the log's end would skip the first new records.
+    await connection.execute(_REWIND_GROUPS, {"topic_id": topic_uuid, "topic": info.name})
+    await adopt_offsets(connection, topic_uuid)
+    await update_partitions(
+        connection,
+        [
+            ((topic_uuid, partition.partition), homes.converted(partition))
+            for partition in info.partitions
+        ],
+    )
+
+
+def _record_promoted(stored: pb.StoredLink, finals: Sequence[pb.FinalTopic]) -> None:
+    """Adds topics to the link's list of promoted topics, and takes them off its fenced topics."""
     promoted = {
         entry.name: entry for entry in (*stored.promoted, *(final.topic for final in finals))
     }

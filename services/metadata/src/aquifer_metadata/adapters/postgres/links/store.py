@@ -88,9 +88,10 @@ class SqlLinkStore:
     async def create(self, new: pb.Link, sealed: bytes) -> None:
         """Stores a new link. Repeating the request changes nothing.
 
-        A link without bootstrap servers only serves to promote the topics that a deleted link of
-        that name has left. It needs such topics, and a new link may replace it until it has
-        promoted one.
+        A link normally has bootstrap servers. A link without them is a stand-in for a deleted link
+        of the same name, and only serves to promote the topics that the deleted link left behind.
+        A stand-in is refused if there are no such topics. A new link may replace a stand-in that
+        has not promoted a topic yet.
         """
 
         async def work(changes: ClusterTransaction) -> None:
@@ -113,6 +114,7 @@ class SqlLinkStore:
                 raise InvalidRequestError("--source leads to this cluster; name the one to copy")
             LINKS.check(len(names) + 1)
             await rows.save_link(connection, pb.StoredLink(link=new, sealed_properties=sealed))
+            # The link starts with no manager, no report and no request for a promotion.
             await connection.execute(delete(link_run).filter_by(name=new.name))
             await connection.execute(
                 insert(link_run).values(name=new.name, owner="", claimed_ms=0, reported_ms=_NOW_MS)
@@ -137,14 +139,16 @@ class SqlLinkStore:
                     f"link {new.name!r} follows cluster {definition.source_cluster_id}, not {new.source_cluster_id};"
                     " correct --source, or create another link"
                 )
-            is_outdated, old_definition = expected not in (None, definition), deepcopy(definition)
+            is_outdated = expected is not None and expected != definition
+            old_definition = deepcopy(definition)
             old_login = pb.Link(properties=definition.properties, key_id=definition.key_id)
             definition.CopyFrom(new)
             if sealed is None:
                 definition.MergeFrom(old_login)
             else:
                 stored.sealed_properties = sealed
-            # A repeated request is outdated by its own first attempt. It changes nothing, and passes.
+            # In a retry, `expected` is outdated only because the first attempt succeeded. A retry
+            # leaves the definition as it is, so a request that changes nothing is accepted.
             if is_outdated and definition != old_definition:
                 raise ConcurrentUpdateError(
                     f"link {new.name!r} was changed meanwhile; repeat the command"
@@ -164,24 +168,25 @@ class SqlLinkStore:
             topics = await rows.list_topics(connection, name)
             names = [name] if name else await connection.scalars(select(link.c.name))
             found = []
-            for stored in [
-                await rows.load_without_access(connection, key) for key in sorted(names)
-            ]:
+            links = [await rows.load_without_access(connection, key) for key in sorted(names)]
+            for stored in links:
                 query = select(link_run).filter_by(name=stored.link.name)
                 run = (await connection.execute(query)).one_or_none()
                 pending = await rows.load_promotion(connection, stored.link.name)
+                report = None
+                if run and run.report is not None:
+                    report = pb.LinkReport.FromString(run.report)
                 status = pb.ListLinksResponse(
                     fenced=stored.fenced,
                     requested=pending.topics if pending else (),
                     link=stored.link,
                     topics=topics.pop(stored.link.name, ()),
                     promoted=stored.promoted,
-                    report=pb.LinkReport.FromString(run.report)
-                    if run and run.report is not None
-                    else None,
+                    report=report,
                     now_ms=(await connection.execute(select(_NOW_MS))).scalar_one(),
                 )
                 found.append((status, run.reported_ms if run else 0))
+            # The loop has taken each link's topics out of `topics`. The rest have no link.
             if topics and not name:
                 orphans = [topic for of_link in topics.values() for topic in of_link]
                 found.append((pb.ListLinksResponse(topics=orphans[: LINK_TOPICS.most]), 0))
@@ -217,30 +222,15 @@ class SqlLinkStore:
     async def promote(self, name: str, promotion: pb.Promotion, *, withdraw: bool) -> None:
         """Records, renews or withdraws the request for a promotion, which the link's manager carries out.
 
-        A link has one pending request. Another request replaces it only if that one is more urgent,
-        and cannot withdraw it.
+        A link has at most one pending request. A request with another id replaces the pending
+        request only if the new request is more urgent. A withdrawal with another id does nothing.
         """
 
         async def work(connection: AsyncConnection) -> None:
             stored = await rows.load_without_access(connection, name)
             topics = (await rows.list_topics(connection, name)).get(name, [])
-            known = {topic.name for topic in topics} | {topic.name for topic in stored.promoted}
-            if not withdraw and (
-                unknown := {*promotion.topics, *promotion.reviewed_topics} - known
-            ):
-                raise InvalidRequestError(
-                    f"link {name!r} has no copy of {shortened(min(unknown))!r}; see "
-                    f"`aquifer link status {shell_arguments(name)}`"
-                )
-            # Sealing a topic needs an assurance that its producers have stopped, or `force`. A
-            # withdrawal seals nothing, and nor does a request that only holds off other promotions.
-            is_permitted = (
-                withdraw or promotion.force or promotion.expects_no_writes or promotion.is_holding
-            )
-            if not is_permitted and {one.name for one in topics if not one.sealed} & {
-                *promotion.topics
-            }:
-                raise InvalidRequestError(UNPROVEN)
+            if not withdraw:
+                _check_promotion(name, promotion, topics, stored.promoted)
             await _lock_run(connection, name)
             pending = await rows.load_promotion(connection, name)
             if pending is not None and pending.id != promotion.id:
@@ -289,9 +279,10 @@ class SqlLinkStore:
             return {topic.topic_id: topic.name for topic in topics}
 
         names = await self._database.read(read_names)
-        for read in (
+        page_readers = (
             [clients.copied_page, clients.share_page] if with_shares else [clients.copied_page]
-        ):
+        )
+        for read in page_readers:
             last = None
             while page := await self._database.read(partial(read, topics=names, after=last)):
                 yield page
@@ -336,6 +327,9 @@ class SqlLinkStore:
                 response.sealed_properties = stored.sealed_properties
                 response.promoted.extend(stored.promoted)
                 response.fenced.extend(stored.fenced)
+                # The brokers' features say how this cluster treats a topic that the source protects
+                # with ACLs. A broker may deny whatever no ACL allows (`enforces_acls`), do so for
+                # protected topics (`guards_protected`), or withhold them from every client.
                 brokers = await load_brokers(connection)
                 response.enforces_acls = any(
                     ENFORCED_ACLS_FEATURE in one.features for one in brokers
@@ -455,6 +449,8 @@ class SqlLinkStore:
         async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> None:
             await _lock_run(changes.connection, run.name)
             pending = await rows.load_promotion(changes.connection, run.name)
+            # A request that `is_holding` only keeps other promotions out, and a dry run has no
+            # `topics`. Neither asks for a seal.
             if (
                 pending is None
                 or pending.id != promotion_id
@@ -462,6 +458,8 @@ class SqlLinkStore:
                 or not pending.topics
             ):
                 raise ConcurrentUpdateError("the promotion is no longer requested")
+            # A seal needs to know whether the source protects each topic with ACLs. Topics that
+            # 0.7.0 stored lack that config, so the evidently unprotected ones get it first.
             await protection.release_open_copies(changes)
             await logs.seal_topics(changes, stored, topics, is_forced=pending.force)
             if missing := set(pending.topics) - {topic.name for topic in stored.promoted}:
@@ -510,6 +508,31 @@ class SqlLinkStore:
             return await work(changes, await load(changes.connection, run.name))
 
         return await self._change(owned)
+
+
+def _check_promotion(
+    name: str,
+    promotion: pb.Promotion,
+    linked: Collection[pb.LinkedTopic],
+    promoted: Collection[pb.PromotedTopic],
+) -> None:
+    """Raises `InvalidRequestError` unless the link `name` may carry out a promotion.
+
+    The link must have each topic that the request names for sealing (`topics`) or for a dry run
+    (`reviewed_topics`). Sealing also needs `force`, or an assurance that producers have stopped.
+    """
+    known = {topic.name for topic in linked} | {topic.name for topic in promoted}
+    if unknown := {*promotion.topics, *promotion.reviewed_topics} - known:
+        raise InvalidRequestError(
+            f"link {name!r} has no copy of {shortened(min(unknown))!r}; see "
+            f"`aquifer link status {shell_arguments(name)}`"
+        )
+    if promotion.is_holding:  # The request only keeps other promotions out, and seals nothing.
+        return
+    unsealed = {topic.name for topic in linked if not topic.sealed}
+    may_seal = promotion.force or promotion.expects_no_writes
+    if not may_seal and unsealed.intersection(promotion.topics):
+        raise InvalidRequestError(UNPROVEN)
 
 
 def _urgency(request: pb.Promotion) -> tuple[bool, bool]:

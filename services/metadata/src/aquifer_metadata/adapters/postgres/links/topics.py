@@ -69,6 +69,8 @@ class TopicFollowing:
         Returns the reason for each topic that was refused, by name.
         """
         defaults = await load_broker_defaults(self._connection)
+        # As in Kafka, names collide if they differ only in "." and "_". A name with NUL is not
+        # looked up, because PostgreSQL rejects such text.
         names = (collision_name(source.name) for source in wanted if "\0" not in source.name)
         found = await load_topics(self._connection, has_text_of(topic.c.collision_name, names))
         by_collision_name = {collision_name(info.name): info for info in found}
@@ -97,35 +99,56 @@ class TopicFollowing:
             if link_topic is not None and link_topic.linked.is_sealed:
                 return None
             if link_topic is None or link_topic.linked != linked:
-                alter_arguments = shell_arguments(self._name, options="--exclude PATTERN")
-                cause = (
-                    f"this cluster has its own topic {present.name!r}, whose records may exist "
-                    "nowhere else, as after an earlier move;"
-                )
-                if link_topic is not None:
-                    cause = f"this cluster has a copy of an earlier topic {present.name!r}; delete that, or"
-                if (other := link_of(present.configs)) and other.link != self._name:
-                    cause = f"link {other.link!r} already copies {present.name!r};"
-                raise AlreadyExistsError(
-                    f"{cause} leave it out with `aquifer link alter {alter_arguments}`"
-                )
+                raise self._name_conflict(present, is_earlier_copy=link_topic is not None)
         elif source.name in self._promoted:
             return None
         old_configs = present.configs if present else {}
-        configs = with_factor(
-            configs_to_store(with_implied_mode(source.configs)), max(1, source.replication_factor)
-        )
-        configs |= own_configs(old_configs) | {LINKED: str(linked)}
-        configs = with_protection(configs, self._is_protected.get(source.name))
+        configs = self._configs_of_copy(source, old_configs, linked)
         if present is None and protection_of(configs):
             await check_brokers_protect(self._connection)
         defaults.check(configs)
         await check_may_compact(self._connection, configs, old_configs)
         await self._config_space.take(configs, old_configs)
+        # The manager sets `outdated_topic_id` to have a copy replaced by an empty one.
         if present is None or str(present.topic_id) == source.outdated_topic_id:
             return await self._create(source, configs, present)
         await self._update(source, configs, present)
         return None
+
+    def _name_conflict(self, present: TopicInfo, *, is_earlier_copy: bool) -> AlreadyExistsError:
+        """Returns the error for a source topic whose name is taken by this cluster's `present`.
+
+        `is_earlier_copy` means that `present` is this link's copy of an earlier source topic, which
+        had the same name but another id.
+        """
+        alter_arguments = shell_arguments(self._name, options="--exclude PATTERN")
+        other = link_of(present.configs)
+        if other and other.link != self._name:
+            cause = f"link {other.link!r} already copies {present.name!r};"
+        elif is_earlier_copy:
+            cause = f"this cluster has a copy of an earlier topic {present.name!r}; delete that, or"
+        else:
+            cause = (
+                f"this cluster has its own topic {present.name!r}, whose records may exist "
+                "nowhere else, as after an earlier move;"
+            )
+        return AlreadyExistsError(
+            f"{cause} leave it out with `aquifer link alter {alter_arguments}`"
+        )
+
+    def _configs_of_copy(
+        self, source: pb.FollowedTopic, old_configs: Mapping[str, str], linked: Linked
+    ) -> dict[str, str]:
+        """Returns the configs to store for the copy of a source topic.
+
+        The copy is a coordinated topic with the source's configs and replication factor. It keeps
+        the `aquifer.*` configs in `old_configs`, which do not come from the source. Two further
+        configs name the link, and say whether the source protects the topic.
+        """
+        coordinated = configs_to_store(with_implied_mode(source.configs))
+        configs = with_factor(coordinated, max(1, source.replication_factor))
+        configs |= own_configs(old_configs) | {LINKED: str(linked)}
+        return with_protection(configs, self._is_protected.get(source.name))
 
     async def _create(
         self, source: pb.FollowedTopic, configs: Mapping[str, str], outdated: TopicInfo | None
@@ -138,6 +161,8 @@ class TopicFollowing:
         new = NewTopic(name=source.name, num_partitions=source.partitions, configs=configs)
         check_topic_name(new.name)
         check_new_name(new)
+        # Clients ignore a leader whose epoch is below one that they have seen. The new epoch must
+        # therefore exceed the source's epochs, and those of the outdated copy.
         epochs_above_outdated = (
             (partition.leader_epoch + 1 for partition in outdated.partitions) if outdated else ()
         )
@@ -161,8 +186,9 @@ class TopicFollowing:
     ) -> None:
         """Gives an existing copy the source's number of partitions and the new `configs`.
 
-        A partition whose leader epoch the source has reached gets an epoch well above the source's
-        again.
+        A partition's leader epoch must stay above the source's, or clients that move here would
+        ignore its leader. If the source's epoch has caught up, the partition's epoch is raised to
+        `_EPOCH_LEAD` above the source's.
         """
         key, epoch = to_uuid(present.topic_id), source.leader_epoch + _EPOCH_LEAD
         added: Sequence[PartitionInfo] = ()

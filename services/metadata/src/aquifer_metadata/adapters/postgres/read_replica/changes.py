@@ -51,6 +51,7 @@ async def changes_since(connection: AsyncConnection, cursor: int) -> SourceChang
     if not is_cursor_usable:
         return SourceChanges(current, None)
     marks = (await connection.execute(_MARKS, {"cursor": cursor})).all()
+    # A mark with the subject `HORIZON` says that marks before it may be missing.
     are_marks_incomplete = any(mark.subject == HORIZON for mark in marks)
     if are_marks_incomplete:
         return SourceChanges(current, None)

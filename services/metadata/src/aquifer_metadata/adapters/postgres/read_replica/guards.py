@@ -31,7 +31,11 @@ async def check_topics_writable(connection: AsyncConnection) -> None:
 
 
 async def check_same_kind(connection: AsyncConnection, broker: BrokerInfo) -> None:
-    """Raises `InvalidConfigurationError` if only one of the broker and this database belongs to a read replica."""
+    """Raises `InvalidConfigurationError` if a broker does not fit this database.
+
+    A read replica's broker needs a read replica's database, and any other broker needs an ordinary
+    database.
+    """
     source = await source_of(connection)
     if bool(source) != (READ_REPLICA_FEATURE in broker.features):
         remedy = (

@@ -22,6 +22,7 @@ async def record_protection(
     changed = [
         (info, answer) for info, answer in found if is_news(protection_of(info.configs), answer)
     ]
+    # One statement updates all the unprotected topics, and another all the protected ones.
     for is_protected in (False, True):
         if keys := [to_uuid(info.topic_id) for info, answer in changed if answer is is_protected]:
             config_entry = func.jsonb_build_object(PROTECTED, str(is_protected).lower())

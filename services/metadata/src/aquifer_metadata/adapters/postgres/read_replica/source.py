@@ -332,8 +332,8 @@ def _select_cluster(cluster_id: str, clusters: Sequence[_ClusterRow]) -> _Cluste
 
 def _range(row: _RangeRow) -> SourceRange:
     """Returns the offsets and leader epochs that a read replica may serve of the row's partition."""
-    # Apache Kafka reports its leader's lineage. For a broker node, the row has only the epochs in
-    # which the log resumed after a loss.
+    # This maps leader epochs to their start offsets. Apache Kafka reports its leader's lineage. For
+    # a broker node, the row has only the epochs in which the log resumed after a loss.
     leader_epochs = dict(row.latest_epochs or row.resumed_at or ())
     served = served_range(
         list(map(TieredEpoch._make, row.tiered or ())),
@@ -342,12 +342,15 @@ def _range(row: _RangeRow) -> SourceRange:
         leader_epochs=leader_epochs,
         is_lineage=bool(row.latest_epochs),
     )
+    later_epochs = [
+        (epoch, start) for epoch, start in leader_epochs.items() if epoch > served.last_epoch
+    ]
     return served._replace(
         gaps=tuple(sorted(map(Gap._make, row.gaps or ()))),
-        # Segments alone show neither the log start nor the records that were given up.
+        # The range is reliable only if a broker has reported the partition, or its topic was
+        # restored from the trash. Segments alone show neither the log start, nor which records an
+        # election has discarded.
         is_known=row.leader_epoch is not None or row.is_restored,
         leader_epoch=-1 if row.leader_epoch is None else row.leader_epoch,
-        later_epochs=tuple(
-            sorted(entry for entry in leader_epochs.items() if entry[0] > served.last_epoch)
-        ),
+        later_epochs=tuple(sorted(later_epochs)),
     )

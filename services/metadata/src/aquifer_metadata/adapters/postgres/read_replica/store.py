@@ -6,7 +6,7 @@ floor.
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -83,7 +83,7 @@ class SqlReadReplicaStore:
         self._former_homes: dict[str, Sequence[int]] = {}
 
     async def bind(self, source_cluster_id: str) -> None:
-        """Makes an unused database that of a read replica of this source. Idempotent.
+        """Marks this database, which must be unused, as a read replica of a source. Idempotent.
 
         Raises:
             InvalidConfigurationError: The database is the source's own, or another cluster uses it.
@@ -195,18 +195,16 @@ async def _add(
     for source_topic in wanted.values():
         existing = present.get(source_topic.topic_id, ())
         new_partition_numbers = range(len(existing), source_topic.partitions)
-        # Clients ignore a leader epoch below one that they have seen, whether in a batch or before
-        # the topic was last removed. An epoch rises by at most one in each cluster version, so
-        # adding the version puts the new epoch ahead of the removed topic's epochs.
+        # Clients ignore a leader epoch below one that they have seen. The new epoch must therefore
+        # be above the epochs in the source's batches. It must also be above the epochs that this
+        # read replica used before it last removed the topic. Adding the cluster version ensures
+        # that, because an epoch rises by at most one in each version.
         epoch = max(source_topic.leader_epoch, _EPOCH_LEAD) + changes.version
         created = homes.created(
             new_partition_numbers, brokers, present=existing, load=partitions_per_broker
         )
-        former = enumerate(former_homes.get(source_topic.name, ()))
-        reusable_homes = {number: home for number, home in former if home in possible_homes}
-        created = tuple(
-            _placed(info, reusable_homes.get(info.partition, info.leader), epoch)
-            for info in created
+        created = _on_former_homes(
+            created, former_homes.get(source_topic.name, ()), possible_homes, epoch
         )
         partitions_per_broker.update(info.leader for info in created)
         if existing:
@@ -225,6 +223,24 @@ async def _add(
     if added_partitions:
         await insert_partitions(connection, added_partitions)
         changes.topic_ids.update(topic_id for topic_id, _ in added_partitions)
+
+
+def _on_former_homes(
+    partitions: Sequence[PartitionInfo],
+    former_homes: Sequence[int],
+    possible_homes: Collection[int],
+    leader_epoch: int,
+) -> tuple[PartitionInfo, ...]:
+    """Returns new partitions with `leader_epoch`, each moved to its former home where possible.
+
+    `former_homes` has the homes of a removed topic of the same name, by partition number. A
+    partition keeps its proposed home unless its former home is among `possible_homes`.
+    """
+    reusable = {number: home for number, home in enumerate(former_homes) if home in possible_homes}
+    return tuple(
+        _placed(info, reusable.get(info.partition, info.leader), leader_epoch)
+        for info in partitions
+    )
 
 
 def _placed(info: PartitionInfo, home: int, leader_epoch: int) -> PartitionInfo:

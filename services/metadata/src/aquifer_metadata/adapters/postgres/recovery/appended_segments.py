@@ -168,10 +168,13 @@ async def append_finished(
 ) -> list[int]:
     """Records runs of segments as finished, and returns the indexes of the runs that it recorded.
 
-    A run is skipped unless its segment ids are new, its segments ascend without overlap from beyond
-    the partition's highest copied offset, and the partition is not being deleted. These are the
-    conditions of the RPC `AppendRebuiltSegments`.
+    A run is recorded only if it meets the conditions of the RPC `AppendRebuiltSegments`:
+
+    - Its segment ids are new.
+    - Its segments ascend without overlap, and begin beyond the partition's highest copied offset.
+    - Its partition is not being deleted.
     """
+    # First leave out the runs that are malformed, or that share a partition or a segment id.
     occurrences = Counter[object](segment.segment_id.id for run in runs for segment in run)
     occurrences.update(partition_key(run[0].topic_id_partition) for run in runs if run)
     rows_by_run = {
@@ -179,6 +182,8 @@ async def append_finished(
         for run_index, run in enumerate(runs)
         if run and _is_orderly(run, occurrences)
     }
+    # The database checks the other conditions. It needs only each run's partition, first offset
+    # and segment ids, and returns the partition's version for each run that passes.
     run_summaries = [
         {name: segments[0][name] for name in ("topic_id", "partition", "start_offset")}
         | {"number": run_index, "topic": runs[run_index][0].topic_id_partition.topic}
@@ -195,9 +200,10 @@ async def append_finished(
         for index, (segment, row) in enumerate(
             zip(runs[run_index], rows_by_run[run_index], strict=True)
         ):
-            # Each segment takes two versions of its partition, one to start and one to finish. The
-            # row has the second.
+            # Each segment takes two versions of its partition, one to start its copy and one to
+            # finish it. The row gets the second: from version 10, the rows get 11, 13, 15.
             row["version"] = version + 2 * index + 1
+            # This is None unless the segment is the result of a rewrite.
             row["rewrite"] = segment.rewrite and segment_values(segment)["rewrite"]
     segments_json = json.dumps(
         [row for run_index in versions_by_run for row in rows_by_run[run_index]]

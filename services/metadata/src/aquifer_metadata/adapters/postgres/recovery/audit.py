@@ -237,8 +237,11 @@ class SqlAuditStore:
             changes = await change_log.begin(connection)
             unaccepted = [gap._replace(accepted=False) for gap in lost]
             await record_gaps(connection, key, unaccepted, found)
+            # Links and read replicas notice changes only by the rows that were written, and a
+            # removed gap leaves no row. Its partition's row is therefore rewritten unchanged.
             if partitions := list({gap.partition for gap in found}):
                 await connection.execute(_TOUCH, {"topic_id": key, "partitions": partitions})
+            # If broker nodes host the topic, they learn of its gaps through the change log.
             if await load_hosted_topics(connection, [key]):
                 changes.topic_ids.add(key)
             await changes.finish()
@@ -286,10 +289,13 @@ class SqlAuditStore:
     async def accept(
         self, topic_id: KafkaUuid, gaps: Sequence[Gap], moved_partitions: Collection[int] = ()
     ) -> None:
-        """Records a topic's `gaps` as accepted, and accepts the losses in the known bounds of `moved_partitions`.
+        """Accepts a topic's lost records as final, by recording its `gaps` as accepted.
 
-        For a topic that was restored for Apache Kafka, only the gaps are recorded. For a topic of
-        broker nodes, the obsolete gaps of all topics are deleted as well.
+        The audit also records a loss when a log's start or end moves unexpectedly. Those losses are
+        accepted for the partitions in `moved_partitions`, without becoming gaps. The obsolete gaps
+        of all topics are deleted as well.
+
+        For a topic that was restored from the trash for Apache Kafka, only `gaps` are recorded.
 
         Raises:
             RemoteResourceNotFoundError: No topic has this id.
@@ -302,6 +308,7 @@ class SqlAuditStore:
             changes = await change_log.begin(connection)
             await check_not_recovering(connection)
             if not (topics := await load_hosted_topics(connection, [key])):
+                # No broker node hosts the topic.
                 if await connection.scalar(_IS_RESTORED_FOR_KAFKA, {"topic_id": key}):
                     _check_offsets(gaps)
                     await record_gaps(connection, key, accepted)
@@ -316,6 +323,7 @@ class SqlAuditStore:
                     raise InvalidRequestError(
                         f"{topics[0].name} has no offsets {offsets_text(gap.offsets)} in partition {gap.partition}"
                     )
+            # Delete the accepted gaps that retention has passed, and the gaps of erased topics.
             await connection.execute(_FORGET)
             await record_gaps(connection, key, accepted)
             await log_bounds.accept_losses(connection, key, moved_partitions)

@@ -113,6 +113,8 @@ class SqlManifestDemand:
         Returns None if no manifest is wanted, or if another writer has the turn. The first call
         creates the row, which records that the cluster has a writer.
         """
+        # `is_free` is True if a manifest is wanted and nobody has the turn, and None if the row is
+        # missing. The write below checks again, and returns None if another writer was faster.
         if (is_free := await self._database.scalar(_LOOK)) is None:
             await self._database.execute(_REGISTER)
         if not is_free:

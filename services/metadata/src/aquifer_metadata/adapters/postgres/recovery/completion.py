@@ -161,12 +161,13 @@ WHERE topic_id = :topic_id AND partition = :partition AND highest_offset >= gap.
 async def complete(changes: ClusterTransaction, state: RecoveryState, fates: Fates) -> None:
     """Chooses the recovered topics from all evidence, writes them, and aligns the other tables with them.
 
-    That covers the trash, the journal's logs, group offsets, the offsets from which copying
-    resumes, and the kept starts. The topics that have a journal log but were not recovered are
-    added to `state.excluded_topic_ids`, which the caller must save. Leaders are elected later, when
-    the brokers register.
+    The other tables hold the trash, the journal's logs, group offsets, the offsets from which
+    copying resumes, and the kept starts. The topics that have a journal log but were not recovered
+    are added to `state.excluded_topic_ids`, which the caller must save. Leaders are elected later,
+    when the brokers register.
     """
     connection = changes.connection
+    # Step 1: read the evidence from the brokers' disks, the bucket, the journal and the manifest.
     reports = [
         LogReport(
             broker_id=row.broker_id,
@@ -179,6 +180,9 @@ async def complete(changes: ClusterTransaction, state: RecoveryState, fates: Fat
     remote = [RemotePartition(**row._asdict()) for row in await _REMOTE_PARTITIONS.rows(connection)]
     journal = [JournalLog(**row._asdict()) for row in await _JOURNAL_LOGS.rows(connection)]
     restored = await load_topics(connection)
+    # Step 2: choose the topics. Excluded topics are deleted or belong to another cluster, and
+    # unproven topics may belong to another cluster. A topic that was deleted before `forgotten_ms`
+    # may be missing from `excluded`.
     excluded = set(map(from_uuid, (*state.excluded_topic_ids, *await erased_topic_ids(connection))))
     unproven = set(map(from_uuid, state.unproven_topic_ids))
     forgotten_ms = (await connection.execute(select(cluster.c.forgotten_ms))).scalar_one()
@@ -191,6 +195,7 @@ async def complete(changes: ClusterTransaction, state: RecoveryState, fates: Fat
         evidence = [
             candidate for candidate in evidence if candidate.restored or candidate.is_coordinated
         ]
+    # Step 3: write the chosen topics in place of the restored ones.
     await _keep_adopted_strays(connection, evidence, reports)
     topics = recovered_topics(evidence, sorted(report.broker_id for report in reports))
     await replace_topics(connection, topics)
@@ -203,6 +208,7 @@ async def complete(changes: ClusterTransaction, state: RecoveryState, fates: Fat
     if replaced:
         changes.deleted_topic_ids.update(to_uuid(topic.topic_id) for topic in replaced)
         await connection.execute(_DELETE_OFFSETS, {"names": [topic.name for topic in replaced]})
+    # Step 4: align the other tables with the recovered topics.
     trashed = await revise_trash(connection, reports, remote, journal)
     await _align_logs(connection, evidence, topics)
     superseded = {to_uuid(journaled.topic_id) for journaled in journal} - changes.topic_ids
@@ -210,9 +216,12 @@ async def complete(changes: ClusterTransaction, state: RecoveryState, fates: Fat
     await _rewind_groups_of_lost_logs(connection, evidence, topics)
     await _resume_copies(connection, [*evidence, *trashed])
     for candidate in evidence:
+        # A conversion that the manifest missed has left remote segments. If the disks have all of
+        # their records, the segments are marked for deletion.
         if candidate.has_needless_copies:
             copied_ms = max(part.copied_ms for part in candidate.remote.values())
             await give_up(connection, to_uuid(candidate.topic_id), candidate.name, copied_ms)
+    # The records below the log start on an untiered topic's disks count as deleted for good.
     await fates.found_on_disks(connection, _untiered_starts(evidence, topics))
     await changes.finish()
 
@@ -226,7 +235,11 @@ async def adopted_strays(connection: AsyncConnection) -> list[LocalLog]:
 async def _keep_adopted_strays(
     connection: AsyncConnection, evidence: Sequence[TopicEvidence], reports: Sequence[LogReport]
 ) -> None:
-    """Reduces the strays in each broker's stored report to those that the recovered topics continue from."""
+    """Rewrites each broker's stored report so that it lists only the strays that were adopted.
+
+    `adopted_strays` later reads the reports, to tell the brokers which strays to use again. The
+    `strays` of a topic's evidence are the adopted ones, by partition and then by broker id.
+    """
     for report in reports:
         if report.strays:
             adopted = [
@@ -281,8 +294,9 @@ async def _rewind_groups_of_lost_logs(
 async def _resume_copies(connection: AsyncConnection, evidence: Sequence[TopicEvidence]) -> None:
     """Makes leaders copy the records that the remote segments lack, but a disk or the journal still has.
 
-    It lowers each partition's highest copied offset to its first hole at or above `local_start`,
-    the offset from which the disks or the journal have the records.
+    A leader copies only the records above its partition's highest copied offset. This function
+    therefore lowers that offset to just before the first hole that can be filled. A hole can be
+    filled from `local_start` on, which is where the records on the disks or in the journal begin.
     """
     tiered = []
     for candidate in evidence:
@@ -296,6 +310,7 @@ async def _resume_copies(connection: AsyncConnection, evidence: Sequence[TopicEv
             key = {"topic_id": to_uuid(candidate.topic_id), "partition": partition}
             tiered.append(key | {"local_start": local_start})
     if tiered:
+        # A hole is either offsets that no segment has, or a recorded gap that is not accepted yet.
         await connection.execute(_RESUME_COPY_AT_GAP, tiered)
         await connection.execute(_RESUME_COPY_AT_LOSS, tiered)
 

@@ -102,10 +102,11 @@ class SqlKeptStartCopies:
         """Merges one exported page into `kept_start`, for the partitions that the database knows.
 
         Args:
-            is_own: Whether this cluster exported the page. Otherwise the page counts only for
-                topics that no broker node hosts, because a rebuild beside Apache Kafka changes the
-                cluster's id.
-            trashed: Topics that count as known because the trash has something of them.
+            is_own: Whether the page was exported under this cluster's id. If not, the page is
+                ignored for topics that broker nodes host. It still applies to the topics of Apache
+                Kafka, because a rebuild beside Apache Kafka changes the cluster's id.
+            trashed: Topics that have data in the trash. Their partitions are merged even if the
+                database does not know them yet.
 
         Raises:
             CorruptDataError: The page is invalid.
@@ -115,7 +116,8 @@ class SqlKeptStartCopies:
         except ValidationError as error:
             raise CorruptDataError(f"a copy of the kept starts is corrupt: {error}") from error
         trashed_ids = set(map(to_uuid, trashed))
-        # A row with the topic's name makes a trashed partition known. `key[0]` is the topic id.
+        # Give each trashed partition a row of `kept_start` with its topic's name, so that the merge
+        # below finds the partition. `key[0]` is the topic id.
         if trashed_rows := [
             dict(entry)
             for key, entry in sorted(copies.items())
@@ -124,6 +126,7 @@ class SqlKeptStartCopies:
             await self._database.write(lambda connection: connection.execute(_NAME, trashed_rows))
 
         def merged_with_copy(key: Key, row: FateRow) -> KeptStart:
+            # Start from the database's state, after the steps whose grace period has ended.
             kept = kept_start_of(row.start_offset, row.steps).at(self._fates.earlier_ms(row))
             is_hosted = row.configs is not None
             if is_hosted and not is_own:

@@ -81,7 +81,11 @@ class Prepared(NamedTuple):
 
 
 async def prepared_transactions(connection: AsyncConnection) -> Prepared:
-    """Returns the prepared transactions: as decisions if they have an epoch of their own, else as keys."""
+    """Returns the prepared transactions, in two lists.
+
+    A transaction whose coordinator has chosen the epoch for a decision (`decided_epoch`) is
+    returned as that decision. Any other transaction is returned as a key for `await_markers`.
+    """
     query = select(transaction_log).where(IS_PREPARED, _COLUMNS.decided_epoch > 0)
     others = select(_NAME).where(IS_PREPARED, _COLUMNS.decided_epoch == 0)
     return Prepared(
@@ -134,9 +138,12 @@ async def replace_transactions(
 ) -> None:
     """Replaces all stored transactions with one complete transaction for each decision.
 
-    The old transactional ids are discarded because their outdated state could end a later
-    transaction. Partition leaders apply the decisions. `journaled` has the ids of the coordinated
-    topics; their partitions are left out, because the rebuild writes their markers itself.
+    Each new transaction has a made-up transactional id, and lists the partitions whose leaders must
+    apply the decision. The old transactional ids are discarded, because their outdated state could
+    end a later transaction.
+
+    `journaled` has the ids of the coordinated topics. Their partitions are not listed, because the
+    rebuild writes their markers itself. A decision with no other partitions is not stored.
     """
     await connection.execute(delete(transaction_log))
     now_s = await connection.scalar(select(func.extract("epoch", func.now())))
@@ -178,6 +185,7 @@ def _stored(row: TransactionRow) -> StoredDecision:
         producer_id=state.marker_producer.producer_id,
         producer_epoch=state.batch_epoch,
         coordinator_epoch=state.decided_epoch or state.coordinator_epoch,
+        # `COMPLETED` maps a prepared phase to its complete one, so a prepared commit counts too.
         committed=COMPLETED.get(state.phase, state.phase) is TransactionPhase.COMPLETE_COMMIT,
         partitions=sorted(row.partitions),
         last_ended=state.last_ended.hex(),

@@ -113,12 +113,13 @@ async def start_erasures(connection: AsyncConnection, *, has_grace: bool) -> Non
 async def resume_erasures(
     connection: AsyncConnection, erased: Sequence[ErasedTopic], *, spared: Container[uuid.UUID]
 ) -> set[uuid.UUID]:
-    """Starts the deletion of the `erased` topics again, and returns the ids of those that it started.
+    """Restarts the deletion of the `erased` topics, and returns the ids of the restarted topics.
 
     Call it once segments and topics are restored. Idempotent.
 
-    The topics in `spared` are left alone. So is a topic with a segment that was copied after its
-    `given_up_ms`, because the topic's id has been used again.
+    The caller lists in `spared` the topics that must not be deleted. A topic is also skipped if one
+    of its segments was copied after the erasure (`given_up_ms`), because such a segment shows that
+    the topic's id has been used again.
     """
     rows = json.dumps(
         [topic.model_dump(mode="json") for topic in erased if topic.topic_id not in spared]

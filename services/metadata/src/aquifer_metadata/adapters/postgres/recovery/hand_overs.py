@@ -22,9 +22,10 @@ def apply_hand_overs(
     manifest.
 
     Returns:
-        The sealed logs whose bounds the manifest may lack: those of the newer hand-overs, and those
-            of topics that are still being converted. The manifest may lack their topics or
-            partitions too.
+        The sealed logs, by partition, whose start offsets the caller must restore because the
+            manifest may lack them. They come from the hand-overs that are newer than the manifest,
+            and from the hand-overs of topics that are still being converted. The result can have
+            topics and partitions that are not in the manifest.
     """
     topics = {topic.topic_id: topic for topic in manifest.topics}
     trash = {trashed.topic_id: trashed for trashed in manifest.trash}

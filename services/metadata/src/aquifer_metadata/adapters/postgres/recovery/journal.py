@@ -70,17 +70,21 @@ def known_logs(
     """Describes each coordinated partition whose journal must be rebuilt.
 
     Args:
-        newest: The manifest that is being restored. It supplies the topics.
-        stored: The manifest from the bucket. It supplies the end offsets, and can raise the log
-            starts, because the database may hold the result of an earlier attempt.
+        newest: The manifest that is being restored, from the bucket or from the database. It
+            supplies the topics.
+        stored: The manifest from the bucket. The end offsets come only from this manifest, because
+            the database's may be the result of an earlier attempt at the rebuild. A log start is
+            the highest that either manifest has.
         gaps: The recorded gaps, by topic id.
         decisions: The outcomes of transactions whose markers may be missing.
         epochs: Leader epochs from the stored manifest, which replace those of `newest`.
         in_trash: Whether to describe the topics in the trash instead of the existing ones.
     """
-    topics = stored.topics if stored else ()
+    # Index the stored partitions, the decisions and the gaps by topic id and partition. The key of
+    # a gap also says whether the gap is accepted.
+    stored_topics = stored.topics if stored else ()
     stored_partitions = {
-        (t.topic_id, info.partition): info for t in topics for info in t.partitions
+        (t.topic_id, info.partition): info for t in stored_topics for info in t.partitions
     }
     decisions_by_log, gaps_by_log = defaultdict(list), defaultdict(list)
     for stored_decision in decisions:
@@ -90,10 +94,11 @@ def known_logs(
         for gap in topic_gaps:
             gaps_by_log[gap_topic_id, gap.partition, gap.accepted].append(gap._asdict())
     logs = []
-    # An entry with `restored_from` only reserves a topic for a restore from the trash. That topic
-    # gets its logs when it is created, since it may still receive segments.
-    trashed = (kept.as_topic() for kept in newest.trash if kept.restored_from is None)
+    # An entry with `restored_from` is no deleted topic. It reserves a new topic that a restore from
+    # the trash is still filling with segments. That topic gets its logs when it is created.
+    trashed = (entry.as_topic() for entry in newest.trash if entry.restored_from is None)
     for topic in trashed if in_trash else newest.topics:
+        # A topic that a link is still copying has no logs in the journal yet.
         if not is_coordinated(topic.configs) or is_being_copied(topic.configs):
             continue
         for partition in topic.partitions:
@@ -146,7 +151,8 @@ async def hold_journal(connection: AsyncConnection, version: int, *, is_own: boo
 async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
     """Stores one part of the rebuilt journal, and returns whether that completed the journal.
 
-    Only the last part has a `head`. Repeating it changes nothing and returns False.
+    Only the last part has a `head`. Storing the last part installs the new heads and frees the
+    leases. A repeat of the last part changes nothing and returns False.
 
     Raises:
         ConcurrentUpdateError: The part's rebuild does not hold the leases.
@@ -163,6 +169,7 @@ async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
         raise ConcurrentUpdateError("another rebuild has begun, or this one has not")
     if any(chunk.last_wal_epoch != part.wal_epoch for chunk in part.chunks):
         raise InvalidRequestError("every chunk must end in the WAL epoch of its request")
+    # Raise the cluster's WAL epoch to the rebuild's, and its floor to just below the rebuild's.
     cluster = tables.cluster.c
     await connection.execute(
         update(tables.cluster).values(
@@ -175,7 +182,7 @@ async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
     await _store_logs(connection, part)
     if part.head is None:
         return False
-    if part.read_files is not None:
+    if part.read_files is not None:  # Records which WAL files the rebuild has read.
         await _upsert(
             connection, tables.read_wal_files, [{"version": part.version, "files": part.read_files}]
         )
@@ -192,8 +199,11 @@ async def keep_only_logs_of(connection: AsyncConnection, topic_ids: Collection[u
 async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
     """Stores the logs of one part with their gaps, and moves groups back to each log's `rewind_offset`.
 
-    The groups go back because later records may have moved to other offsets. A large producer
-    snapshot takes several entries of `part.logs`, and each after the first only adds its bytes.
+    The groups go back because the rebuild may have given other offsets to the records after
+    `rewind_offset`.
+
+    A log with a large snapshot of its producers takes several entries of `part.logs`. The first
+    entry creates the log's row. Each later entry appends its bytes at `producers_position`.
     """
     log_rows, partitions, continuations = [], [], []
     for log, topic, rewind_offset, producers_position, gaps in part.logs:
@@ -209,6 +219,7 @@ async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
         partitions.append(_row({"key": log.key, "topic": topic, "offset": rewind_offset}))
     await _upsert(connection, tables.coordinated_log, log_rows)
     if partitions:
+        # Record each partition's topic name, in case the topic is newer than the manifest.
         await connection.execute(_NAME_PARTITION, partitions)
         await connection.execute(_REWIND, partitions)
         rewound = [
@@ -216,7 +227,7 @@ async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
             for row in partitions
             if row["offset"] is not None
         ]
-        if rewound:
+        if rewound:  # A topic in the trash has saved group offsets, which must go back too.
             await rewind_saved_groups(connection, rewound)
     if continuations:
         await connection.execute(_CONTINUE_PRODUCERS, continuations)

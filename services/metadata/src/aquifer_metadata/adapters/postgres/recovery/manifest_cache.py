@@ -115,13 +115,19 @@ class ManifestCache:
     """The manifest as of the last `refresh`, in compressed blocks. Calls must not overlap."""
 
     def __init__(self) -> None:
+        # The point up to which the marks have been read. If it is empty, everything is read again.
         self._cursor = ""
+        # The monotonic time at which everything is next read again, regardless of the marks.
         self._sweep_due_s = 0.0
+        # The manifest's lists, by field name.
         self._lists = defaultdict[str, PackedList](PackedList)
         self._topics: dict[uuid.UUID, _TopicSummary] = {}
+        # The topics that a recovery must not adopt: deleted topics, and those of Apache Kafka.
         self._excluded: frozenset[uuid.UUID] = frozenset()
         self._header: dict[str, Any] = {}
+        # The cluster version, less the versions that only advanced the WAL epoch.
         self._revision = 0
+        # The outcomes of transactions that earlier rebuilds have restored.
         self._decisions: Sequence[StoredDecision] = ()
 
     @property
@@ -157,7 +163,11 @@ class ManifestCache:
         self._revision, self._header, self._cursor = header.pop("revision"), header, cursor
 
     def encoded(self, decisions: Sequence[StoredDecision] = ()) -> Encoded:
-        """Returns the manifest as gzip members, with `decisions` added to those of earlier rebuilds."""
+        """Returns the manifest as gzip members, with its digest and its size.
+
+        `decisions` are the outcomes of transactions whose markers may be missing. The manifest gets
+        them in addition to the decisions that earlier rebuilds have restored.
+        """
         replicas = (topic.replicas for topic in self._topics.values())
         is_sharded = any(topic.is_sharded for topic in self._topics.values())
         header = {
@@ -166,8 +176,9 @@ class ManifestCache:
             "brokers": sorted(set(self._header["brokers"]).union(*replicas)),
             "decisions": [decision.model_dump() for decision in (*self._decisions, *decisions)],
         }
-        # The JSON is assembled around the compressed lists. `opening` is the text before the next
-        # list's field: the header without its closing brace, and then the previous list's bracket.
+        # The lists are compressed already, so only the text between them is compressed here:
+        #     {<header fields>,"topics":[   <list>   ],"bounds":[   <list>   ...   ]}
+        # `opening` is the text before the next comma: first the header, and later each "]".
         opening = json.dumps(header).removesuffix("}")
         members, json_bytes = [], len(opening)
         # Unlike the version, the revision does not rise when a WAL epoch merely passes.
@@ -206,6 +217,7 @@ class ManifestCache:
         topic_ids = [uuid.UUID(mark.topic) for mark in marks.get(Subject.TOPIC, ())]
         for start in range(0, len(topic_ids), _KEYS_PER_STEP):
             await self._read_topics(connection, topic_ids[start : start + _KEYS_PER_STEP])
+        # The excluded topics can change only if a marked topic was excluded, or does not exist.
         may_change_exclusions = any(
             key in self._excluded or key not in self._topics for key in topic_ids
         )
@@ -230,7 +242,8 @@ class ManifestCache:
     async def _read_topics(self, connection: AsyncConnection, ids: Sequence[uuid.UUID]) -> None:
         """Reads these topics again, and replaces their entries in every list that is about topics."""
         values, keys = {"topic_ids": ids}, [("", str(topic_id)) for topic_id in ids]
-        # The old entries are removed, unless a row below replaces them.
+        # The list "topics" has the key (name, id), and the other lists have `keys`. Each old entry
+        # of "topics" first gets empty text, which removes it unless a row below replaces it.
         entries = {
             (self._topics.pop(topic_id).name, str(topic_id)): b""
             for topic_id in ids
@@ -247,6 +260,8 @@ class ManifestCache:
             ("kept_starts", manifest.SOME_KEPT_STARTS),
         ):
             await self._replace(name, await _rows(connection, query, values), _topic_key, keys)
+        # An erased topic does not exist and is excluded. So "erased_topics" can change only if one
+        # of these topics does not exist, or was excluded until this refresh.
         is_any_missing = not self._topics.keys() >= set(ids)
         if is_any_missing or self._excluded.intersection(ids):
             erased = await _rows(connection, manifest.SOME_ERASED, values)
@@ -258,6 +273,7 @@ class ManifestCache:
     async def _read_excluded(self, connection: AsyncConnection) -> None:
         """Reads the ids of the topics that a recovery must not adopt, and updates the entries that differ."""
         excluded = frozenset(await connection.scalars(manifest.EXCLUDED))
+        # A newly excluded id gets an entry. A formerly excluded id is removed by empty text.
         await self._lists["excluded_topic_ids"].update(
             {
                 ("", str(key)): f'"{key}"'.encode() if key in excluded else b""
@@ -333,8 +349,9 @@ def _share_key(row: RowMapping) -> Key:
 def _offsets_entry(row: RowMapping) -> tuple[Key, bytes]:
     """Returns the key and the JSON of one group's offsets in one topic, from a row of `_OFFSETS`.
 
-    PostgreSQL has encoded the JSON already. It is parsed again only if it has the marker of a group
-    id or metadata text that is stored in an escaped form.
+    PostgreSQL has encoded the JSON already, as objects with commas between them. Some group ids and
+    metadata texts are stored in an escaped form, which `_ESCAPED_MARKER` reveals. Only then is the
+    JSON parsed, unescaped and encoded again.
     """
     entry = row["entry"]
     if _ESCAPED_MARKER in entry:
@@ -342,7 +359,7 @@ def _offsets_entry(row: RowMapping) -> tuple[Key, bytes]:
             offset | {name: from_stored_text(offset[name]) for name in ("group_id", "metadata")}
             for offset in json.loads(f"[{entry}]")
         ]
-        entry = json.dumps(offsets)[1:-1]
+        entry = json.dumps(offsets)[1:-1]  # Without the list's brackets.
     return (from_stored_text(row["group_id"]), row["topic"]), entry.encode()
 
 

@@ -93,6 +93,7 @@ class PackedList:
 def _runs(entries: Mapping[Key, _Entry]) -> Iterator[dict[Key, _Entry]]:
     """Splits entries, in the order of their keys, into groups of similar size that each make one block."""
     total_bytes = sum(len(entry.text) for entry in entries.values())
+    # Divide the bytes evenly among enough blocks: 600 KiB make three blocks of about 200 KiB.
     max_bytes = total_bytes / (total_bytes // _BLOCK_BYTES + 1)
     run, size_bytes = dict[Key, _Entry](), 0
     for key in sorted(entries):

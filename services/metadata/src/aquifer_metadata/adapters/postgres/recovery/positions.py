@@ -168,8 +168,8 @@ class SqlPositionStore:
     async def history(self, writers: Collection[str]) -> History:
         """Returns the newest position, the last number of each of `writers`, and whether the database is outdated.
 
-        If PostgreSQL has a synchronous standby, it returns only once the standby has those
-        positions too.
+        If PostgreSQL has a synchronous standby, this method returns only once the standby has the
+        returned positions too.
         """
 
         async def work(connection: AsyncConnection) -> tuple[History, str, bool]:
@@ -195,10 +195,11 @@ class SqlPositionStore:
             )
             return history, common.server_run, common.has_standby
 
+        # `server_run` is a text that changes whenever PostgreSQL restarts or recovers from a crash.
         history, server_run, has_standby = await self._database.read(work)
         if has_standby and server_run != self._server_run:
-            # PostgreSQL may have restarted, which makes visible the commits that were still waiting
-            # for the standby. Once a new commit has reached the standby, those commits have too.
+            # After a restart, PostgreSQL shows even the commits that the standby has not confirmed.
+            # This dummy write waits for the standby, which then has all earlier commits too.
             await self._database.execute(REWRITE_A_ROW)
         self._server_run = server_run
         return history
@@ -221,10 +222,11 @@ class SqlPositionStore:
         await self._database.write(work)
 
     async def complete_segment_rebuild(self, restored: Sequence[RestoredTopic]) -> None:
-        """Records the `restored` topics of Apache Kafka, once all stored segments have been added again.
+        """Ends the rebuild of segment metadata, after all stored segments have been added again.
 
-        For a database that serves only Apache Kafka, that is the whole rebuild, so the database
-        stops being outdated. A database with broker nodes or their topics stays as it is.
+        It first records the topics of Apache Kafka that had been `restored` from the trash. If the
+        database serves only Apache Kafka, the rebuild is then complete, and the database stops
+        being outdated. If it has broker nodes or their topics, nothing else changes.
         """
 
         async def work(connection: AsyncConnection) -> None:
@@ -289,8 +291,8 @@ async def advance(
 async def mark_outdated(changes: ClusterTransaction, state: RecoveryState) -> None:
     """Marks the database as outdated, which stops the cluster until a rebuild.
 
-    It also suspends access and pauses every topic's expiration, for replicas of the service that
-    ignore the mark.
+    Some replicas of the service may ignore the mark. To make those harmless, this function also
+    suspends the clients' access and pauses every topic's expiration.
     """
     if state.outdated:
         return

@@ -31,14 +31,17 @@ async def undo_rewinds(
 ) -> Epochs:
     """Moves the groups of coordinated topics in `current` forward to their positions in `stored` again.
 
-    Does nothing if a broker has run since the last restore.
+    This undoes the rewinds of an earlier attempt at the rebuild. Only `current` is changed, not the
+    database. Does nothing if a broker has run since the last restore.
 
     Returns:
-        The leader epochs that go with those positions, by topic id and partition; empty if nothing
-            was done. The rebuild needs the epochs to find the records that any attempt has moved.
+        The leader epoch in `stored` of each coordinated partition, by topic id and partition; empty
+            if nothing was done. With these epochs, the rebuild finds the records whose offsets any
+            attempt has changed.
     """
     if await connection.scalar(text(f"SELECT {HAD_BROKERS}")):
         return {}
+    # Index the positions that `stored` has for coordinated topics, including those in the trash.
     topics = [*stored.topics, *(trashed.as_topic() for trashed in stored.trash)]
     topics = [topic for topic in topics if is_coordinated(topic.configs)]
     names, ids = {topic.name for topic in topics}, {str(topic.topic_id) for topic in topics}
@@ -50,16 +53,16 @@ async def undo_rewinds(
     stored_commits = {_commit(row): row for row in offsets if row["topic"] in names}
     stored_starts = {_share(row): row for row in shares if row["topic_id"] in ids}
 
-    def raised_offsets(current_json: Iterable[_Row]) -> list[_Row]:
+    def raised_offsets(rows: Iterable[_Row]) -> list[_Row]:
+        """Raises each group offset to the offset that `stored` has for the same commit."""
         return [
-            _raised(row, stored_commits.get(_commit(row)), "offset", "leader_epoch")
-            for row in current_json
+            _raised(row, stored_commits.get(_commit(row)), "offset", "leader_epoch") for row in rows
         ]
 
-    def raised_shares(current_json: Iterable[_Row]) -> list[_Row]:
+    def raised_shares(rows: Iterable[_Row]) -> list[_Row]:
+        """Raises each share group's start offset to the one in `stored`."""
         return [
-            _raised(row, stored_starts.get(_share(row)), "start_offset", "ranges")
-            for row in current_json
+            _raised(row, stored_starts.get(_share(row)), "start_offset", "ranges") for row in rows
         ]
 
     current_json = current.model_dump(mode="json", include={"group_offsets", "share_states"})

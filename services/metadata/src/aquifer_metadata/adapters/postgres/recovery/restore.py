@@ -100,18 +100,21 @@ async def restore(
     """Restores the cluster from the stored manifest or the database, whichever is newer.
 
     The database then waits for the brokers' reports and, if requested, for the rebuilt journal. The
-    result says what was restored, and has the new cluster version. Nothing is written, and the
-    version is 0, in a dry run, or if there is no manifest, topic, broker or journal to recover
-    from.
+    result says what was restored, and has the new cluster version.
+
+    A dry run writes nothing, and returns the version 0. The same happens if there is nothing to
+    recover from: no manifest, no topic, no broker and no journal.
 
     Raises:
         PreconditionError: The database has another cluster's topics, brokers are running, or there
             is a journal that the caller cannot rebuild.
     """
     await change_log.begin(connection)
+    # Step 1: choose the manifest, and describe what will be restored. This step writes nothing.
     state, current = await load_state(connection), await read_manifest(connection)
     newest = _newer_manifest(stored, current, state, options)
-    # Brokers may have created topics before the store was compared with an empty database.
+    # A database is "refused" if it was new, but its store turned out to be in use. Brokers may have
+    # created topics in it before that was noticed, and those topics do not prevent a restore.
     is_refused = await connection.scalar(select(tables.cluster.c.admission)) == "refused"
     if newest.cluster_id != current.cluster_id and current.topics and not is_refused:
         raise PreconditionError(
@@ -119,19 +122,23 @@ async def restore(
             f" {newest.cluster_id} into an empty database, or use --segments-only",
             reason=ErrorReason.NOT_READY,
         )
+    # These two calls edit `newest`. The first undoes the group rewinds of an earlier attempt, and
+    # `epochs` is empty unless it did. The second adds the conversions that were sealed later.
     epochs = await undo_rewinds(connection, current, stored) if newest is current and stored else {}
     sealed = apply_hand_overs(newest, options.hand_overs)
     gaps = _gaps(stored, current)
     decisions = [*current.decisions, *(stored.decisions if stored else ())]
     has_no_metadata = stored is None and not current.topics
-    kept = {topic.topic_id for topic in newest.topics}
-    dropped = [topic for topic in current.topics if topic.topic_id not in kept]
+    restored_ids = {topic.topic_id for topic in newest.topics}
+    dropped = [topic for topic in current.topics if topic.topic_id not in restored_ids]
     excluded = [*newest.excluded_topic_ids, *(topic.topic_id for topic in dropped)]
-    # Ids from `FIRST_ID` on are those of stateless brokers, which have no logs to report.
+    # Choose the brokers whose reports to wait for. In order of preference, they are those that the
+    # caller names, those of `newest` and of an unfinished recovery, those of `stored`, and those
+    # that copied the newest segments. Stateless brokers (from `FIRST_ID` on) have no logs.
     copying_brokers = [
         broker_id for broker_id in options.segment_brokers if broker_id < stateless.FIRST_ID
     ]
-    # Nothing else remembers a broker without replicas that an unfinished recovery awaits.
+    # An unfinished recovery may await a broker without replicas, which `newest` does not list.
     awaited_brokers = [
         broker_id for broker_id in state.awaited_brokers if 0 <= broker_id < stateless.FIRST_ID
     ]
@@ -153,23 +160,26 @@ async def restore(
         },
         known_logs=known_logs(newest, stored, gaps, decisions, epochs),
         excluded_topic_ids=[str(from_uuid(topic_id)) for topic_id in excluded],
-        trashed_topics={str(from_uuid(kept.topic_id)): kept.name for kept in newest.trash},
+        trashed_topics={str(from_uuid(topic.topic_id)): topic.name for topic in newest.trash},
         trashed_logs=known_logs(newest, stored, gaps, decisions, epochs, in_trash=True),
     )
     if options.dry_run or (has_no_metadata and not (result.brokers or options.restores_journal)):
         return result
     await _check_may_restore(connection, result, options)
-    # If the database is the source, only the tables that need changes are written. They always
-    # include `deleted_topics`, which saves the hidden topics before all partitions are replaced.
+    # Step 2: write the manifest to the tables. If it was read from this database, most tables are
+    # already right. `deleted_topics` is still written, because it saves the hidden topics'
+    # partitions before all partitions are replaced. So are the tables that `undo_rewinds` changed.
     changed_tables = POSITION_TABLES if epochs else ["deleted_topics"]
     await _copy_tables(connection, newest, changed_tables if newest is current else COPIED_TABLES)
     if newest is current and stored is not None and await has_unmarked_offsets(connection):
-        # The database has offsets of a transaction whose commit markers may be lost.
+        # The database has offsets of a transaction whose commit markers may be lost, so the stored
+        # manifest's offsets are used instead.
         await _copy_tables(connection, stored, ["group_offsets"])
     await hold_trash(connection, newest)
     await resume_deletions(connection, newest)
     await _restore_topics(connection, newest, sealed)
-    # Another owner's segments can have the id of a topic that was created here by mistake.
+    # An unproven topic may belong to another cluster, and is never erased. A topic with its id may
+    # have been created here by mistake, but the segments are still the other cluster's.
     unproven = list(map(to_uuid, options.unproven_topic_ids))
     erased = await resume_erasures(connection, newest.erased_topics, spared=set(unproven))
     await _restore_bounds(connection, newest)
@@ -185,6 +195,9 @@ async def restore(
         .values({retention_start: None})
     )
     await _suspend_access(connection, current, newest)
+    # Step 3: raise the counters above every value that the lost database may have used. Producer
+    # ids are set to the version plus `_PRODUCER_ID_LEAD`, so they also give a minimum for the
+    # version. Running brokers detect a restore by a jump of at least `RESTORE_VERSION_GAP`.
     known_version = max(
         options.owner_version,
         *(source.version for source in (current, newest)),
@@ -197,8 +210,9 @@ async def restore(
             "version": known_version + 2 * RESTORE_VERSION_GAP,
         },
     )
-    # A storage service that can write manifests adds the row of `awaited_manifest` again. In a
-    # rehearsal the storage service cannot, and must not be waited for.
+    # Step 4: clear the state of the processes that ran before. The row of `awaited_manifest` makes
+    # requests wait for a stored manifest. A storage service that can write manifests adds that row
+    # again. In a rehearsal of a recovery it cannot write them, so nothing must wait.
     for table in (
         tables.broker,
         tables.cluster_change,
@@ -211,6 +225,8 @@ async def restore(
     await connection.execute(delete(tables.pending_group_offset))
     for table in (tables.wal_pin, tables.wal_file):  # rebuilt by the next scan of the store
         await connection.execute(delete(table))
+    # Step 5: begin to wait for the brokers and the journal. `AWAITED_JOURNAL` stands for the
+    # journal in the list of brokers.
     awaited_journal = [AWAITED_JOURNAL] if options.restores_journal else []
     await save_state(
         connection,
@@ -322,7 +338,8 @@ async def _restore_cluster_row(
         asdict(ClusterDefault(key=key, value=value))
         for key, value in sorted(newest.defaults.items())
     ]
-    # Stored by 0.4.0: a manifest without this time. The database's time therefore counts too.
+    # Stored by 0.4.0: a manifest without `forgotten_ms`. The database's value therefore counts too,
+    # if the database is of the same cluster.
     database_forgotten_ms = current.forgotten_ms if current.cluster_id == newest.cluster_id else 0
     await connection.execute(
         update(tables.cluster).values(
@@ -337,8 +354,10 @@ async def _suspend_access(
     """Deletes the SCRAM credentials that `newest` shows to be revoked, and suspends access.
 
     A database backup may have the credentials of users who were since deleted or given another
-    password. The remaining access stays suspended until the operator confirms it, because a replica
-    of the bucket may lack the manifest with the last revocations.
+    password. Such a credential is missing from `newest`, or has another salt there.
+
+    Even `newest` may miss the last revocations, if it comes from a replica of the bucket. The
+    remaining access therefore stays suspended until the operator confirms it.
     """
     if newest.credentials is not None:
         valid = {(each.name, each.mechanism, each.salt) for each in newest.credentials}
@@ -355,7 +374,7 @@ async def _suspend_access(
 async def _restore_bounds(connection: AsyncConnection, manifest: ClusterManifest) -> None:
     """Replaces the partitions' known log bounds and their kept starts with those of the manifest."""
     names = {topic.topic_id: topic.name for topic in manifest.topics}
-    names |= {kept.topic_id: kept.name for kept in manifest.trash}
+    names |= {trashed.topic_id: trashed.name for trashed in manifest.trash}
     starts = [dict(start, topic=names.get(start.topic_id)) for start in manifest.kept_starts]
     for table, rows in (
         (tables.partition_bounds, [dict(bound) for bound in manifest.bounds]),
@@ -394,9 +413,10 @@ async def _restore_topics(
         for topic in manifest.topics
     ]
     await replace_topics(connection, topics)
-    # A missing log start becomes 0. Otherwise a leader would take its first remote segment for the
-    # start, and the loss of an earlier segment would go unnoticed. If the cluster has a metadata
-    # topic, the database has never known the starts, so they stay unknown.
+    # `unrecorded_start` is the log start for a partition that has none recorded. It is normally 0.
+    # Without it, a leader would take its first remote segment for the start, and the loss of an
+    # earlier segment would go unnoticed. If the cluster has a metadata topic (marked by
+    # `STATE_CONFIG`), the database has never known the starts, so they stay unknown.
     unrecorded_start = None if any(STATE_CONFIG in topic.configs for topic in topics) else 0
     tiered = [
         {

@@ -111,8 +111,9 @@ class SqlRecoveryStore:
         Args:
             max_partitions: The limit per topic, against which the brokers' logs are checked.
             has_grace: Whether a grace period protects the deletions that were marked recently.
-            are_markers_mirrored: While it returns True, a manifest does not wait for the journal's
-                mirror.
+            are_markers_mirrored: Returns whether coordinators mirror each round to the bucket
+                before they answer. The markers of complete transactions are then in the bucket
+                already, so a manifest need not wait for the mirror.
         """
         self._are_markers_mirrored = are_markers_mirrored
         self._database = database
@@ -121,7 +122,7 @@ class SqlRecoveryStore:
         self._max_partitions = max_partitions
         self._has_grace = has_grace
         self._cache = ManifestCache()
-        self._exporting = asyncio.Lock()
+        self._exporting = asyncio.Lock()  # Calls of the cache must not overlap.
 
     async def status(self) -> ports.RecoveryStatus:
         [row] = await self._database.fetch(_STATUS)
@@ -173,6 +174,8 @@ class SqlRecoveryStore:
 
         async def work(connection: AsyncConnection) -> ports.Export | None:
             values = {"has_grace": self._has_grace}
+            # There is no row before the first export, or while the deletion of a topic's segments
+            # is due. A new export would start that deletion.
             last = await _LAST_EXPORT.one_or_none(connection, values)
             if last is None or last.outdated:
                 return None
@@ -182,7 +185,8 @@ class SqlRecoveryStore:
             encoded = self._cache.encoded()
             if last.manifest_digest != f"{stored_sequence}:{encoded.digest}":
                 return None
-            # The decision of a transaction that lacks its markers belongs in a new manifest.
+            # A prepared transaction may lack its markers, so its outcome needs a new manifest. The
+            # call returns two lists of such transactions, and `any` tests both.
             if any(await prepared_transactions(connection)):
                 return None
             return ports.Export(
@@ -199,10 +203,13 @@ class SqlRecoveryStore:
     ) -> ports.Export:
         """Commits the next sequence number, and then encodes the manifest from a snapshot.
 
-        The result has no data if another export has overtaken this one, if no broker node has
-        registered, if the manifest is too large, or if the cluster has no topic and no manifest is
-        stored or awaited. Otherwise it also names the round of each shard that must be mirrored
-        before the manifest is stored.
+        The result also names, for each shard, the round that must be mirrored before the manifest
+        is stored. The result has no manifest in these cases:
+
+        - Another export has taken a later number meanwhile.
+        - No broker node has registered.
+        - The cluster has no topic, and no manifest is stored or awaited.
+        - The manifest is too large.
 
         Raises:
             ConcurrentUpdateError: The database has another cluster id.
@@ -210,6 +217,7 @@ class SqlRecoveryStore:
         """
 
         async def advance(connection: AsyncConnection) -> RecoveryState:
+            """Takes the next sequence number, or marks the database as outdated."""
             changes = await change_log.begin(connection)
             if changes.cluster_id != cluster_id:
                 raise ConcurrentUpdateError(f"the cluster id is now {changes.cluster_id}")
@@ -220,11 +228,13 @@ class SqlRecoveryStore:
                 await mark_outdated(changes, state)
             else:
                 state.manifest_sequence += 1
+                # A manifest lists only the deletions that have started, so start the due ones.
                 await start_erasures(connection, has_grace=self._has_grace)
                 await save_state(connection, state)
             return state
 
         async def snapshot(connection: AsyncConnection) -> Prepared | None:
+            """Refreshes the cache and returns the prepared transactions. None skips the export."""
             overtaken = (await load_state(connection)).manifest_sequence != state.manifest_sequence
             if overtaken or not await connection.scalar(text(f"SELECT {HAD_BROKERS}")):
                 return None
@@ -237,12 +247,16 @@ class SqlRecoveryStore:
         sequence, prepared = state.manifest_sequence, await self._database.snapshot(snapshot)
         if prepared is None or not (self._cache.has_topics or stored_sequence or is_awaited):
             return ports.Export(sequence)
+        # The manifest can have the group offsets of a committed transaction, so the transaction's
+        # outcome must survive with it. A prepared transaction either completes shortly, or its
+        # decision goes into the manifest. A complete transaction's markers must reach the mirror.
         late_decisions = await await_markers(self._database, prepared.others)
         is_mirrored = self._are_markers_mirrored and await self._are_markers_mirrored()
         rounds_to_mirror = {} if is_mirrored else await marker_rounds(self._database)
         encoded = self._cache.encoded([*prepared.decisions, *late_decisions])
         if encoded.used_percent >= 100:
             return ports.Export(sequence, used_percent=encoded.used_percent)
+        # `_unchanged` compares later manifests with this digest.
         await self._database.execute(
             update(tables.cluster_recovery)
             .where(tables.cluster_recovery.c.manifest_sequence == sequence)
@@ -293,6 +307,10 @@ class SqlRecoveryStore:
     async def report(self, report: ports.LogReport) -> ports.ReportResult:
         """Handles a starting broker's report of its logs, and returns whether the broker may start.
 
+        The broker may start once the result has no `awaited_brokers`. `recovered` tells it that
+        this is its first start after a restore, and `adopted_strays` then lists the `*-stray` logs
+        that brokers must use again.
+
         During a recovery the report is recorded, and the last awaited one completes the recovery.
         At other times, a log that is newer than the database marks the database as outdated.
 
@@ -313,6 +331,7 @@ class SqlRecoveryStore:
                 if problem := await _newer_log(connection, report):
                     await mark_outdated(changes, state)
                     return problem
+            # The broker has reported to a recovery, and has not registered since.
             is_first_start_after_restore = select(
                 exists().where(tables.recovery_report.c.broker_id == report.broker_id)
                 & ~exists().where(tables.broker.c.broker_id == report.broker_id)
@@ -344,7 +363,7 @@ class SqlRecoveryStore:
             changes.cluster_id, state.cluster_id_unknown = report.cluster_id, False
             await connection.execute(update(tables.cluster).values(cluster_id=report.cluster_id))
         _check_cluster_id(changes, report)
-        if report.broker_id < 0:
+        if report.broker_id < 0:  # No broker has a negative id, and -1 is `AWAITED_JOURNAL`.
             return
         for log in (*report.logs, *report.strays):
             if not 0 <= log.partition < self._max_partitions:

@@ -47,10 +47,14 @@ WHERE topic_id = ANY (CAST(:topic_ids AS uuid[]))
 
 
 async def hold_trash(connection: AsyncConnection, manifest: ClusterManifest) -> None:
-    """Pauses the expiration of the topics in the trash, and clears the deletion marks of the tiered ones.
+    """Protects the records of the topics in the trash during a recovery.
 
-    A topic's retention may have been changed since the manifest was written. A database backup that
-    kept the marks would refuse the segments that were copied since.
+    Their expiration is paused, because a topic's retention may have been changed since the manifest
+    was written.
+
+    The tiered topics' remote partitions are also no longer marked for deletion. A marked partition
+    accepts no segments, so the rebuild could not add the segments that were copied after the
+    database's backup.
     """
     if not (trash := manifest.trash):
         return
@@ -82,16 +86,18 @@ async def revise_trash(
     """
     await connection.execute(_EXTEND)
     query = select(_KEPT.topic_id, _KEPT.configs, _KEPT.partitions, _KEPT.deleted_ms)
+    # A topic that exists again is not in the trash, even if it still has a row there.
     rows = (await connection.execute(query.where(~_IS_LIVE))).all()
     evidence = gather_evidence((), reports, remote, journal) if rows else {}
     trashed_evidence = []
     for row in rows:
         if (found := evidence.get(from_uuid(row.topic_id))) is None:
             continue
-        found.local |= found.strays
+        found.local |= found.strays  # Logs that brokers have set aside count as logs on disks.
         trashed_evidence.append(found)
         if found.remote:
-            # Otherwise deleted records that a disk still has would look like a gap before the first segment.
+            # Restore the log starts. Without them, deleted records that a disk still has would
+            # look like a gap before the first remote segment.
             await deleted_topics.restore_starts(connection, row.topic_id)
         saved = TrashedTopic(row.configs, row.partitions, row.deleted_ms)
         if (updated := revised(saved, found)) != saved:

@@ -174,11 +174,14 @@ def step_values(
 
     The caller adds the writer, trace id and time from `origin_values`.
     """
+    # Only the transaction checks the leader epoch that Apache Kafka has reported, and checks that a
+    # rolled-back copy has not finished meanwhile.
     if not ids or step.kafka_leader_epoch is not None or lifecycle.is_roll_back(step.reason):
         return None
     is_start = step.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
-    # A deletion starts from a finished copy, and finishes from a started deletion. A leader may also
-    # start a deletion again, as another attempt.
+    # `from_states` are the states that the segments may be in. A start needs a finished copy, and a
+    # finish needs a started deletion. A leader (a step with a `leader_epoch`) may also repeat a
+    # start, as another attempt.
     from_states = [_FINISHED] if is_start else []
     if not is_start or step.leader_epoch is not None:
         from_states.append(_DELETING)
@@ -188,6 +191,7 @@ def step_values(
         "segment_ids": [segment_id.raw.hex() for segment_id in dict.fromkeys(ids)],
         "state": int(step.state),
         "from_states": from_states,
+        # With this reason, a start applies only if the partition is marked for deletion.
         "needs_mark": is_start and step.reason == lifecycle.PARTITION_DELETED,
         "broker_id": step.broker_id,
         "event_timestamp_ms": step.event_timestamp_ms,
@@ -232,8 +236,9 @@ async def record_step(
     """
     partition = await take_partition(connection, tip, step.leader_epoch)
     if step.kafka_leader_epoch is not None:
-        # Brokers report only tiered partitions. So if a later leader has reported this one, tiering
-        # is enabled again, and that leader relies on the segments.
+        # Apache Kafka disabled the partition's tiering in `kafka_leader_epoch`. Brokers report only
+        # tiered partitions, so a report from a later leader means that tiering is enabled again.
+        # That leader relies on the segments, and the check raises.
         reported_epoch = await connection.scalar(_REPORTED_EPOCH, partition_key(tip).values)
         lifecycle.check_leader_epoch(tip, step.kafka_leader_epoch, reported_epoch)
     if partition.delete_state == RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:
@@ -243,9 +248,10 @@ async def record_step(
     found = {
         row.segment.segment_id: segment_from_row(tip, row.segment)
         for row in rows
-        if tip_of(row, tip)
+        if tip_of(row, tip)  # Leaves out the segments of other partitions.
     }
     is_start = step.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+    # A finish removes a segment's row, so a repeated finish may find none. A start needs every row.
     if is_start and len(found) < len(wanted):
         return False
     to_change = [found[key] for key in wanted if key in found and _is_due(found[key], step)]
@@ -253,6 +259,7 @@ async def record_step(
         for segment in to_change:
             update = step.update_of(segment)
             lifecycle.check_update(update, segment.state)
+            # The partition is not being deleted, so a step for that reason must be a delayed one.
             if partition.delete_state is None:
                 lifecycle.refuse_late_deletion(update, segment.state)
     except InvalidStateTransitionError, PreconditionError:

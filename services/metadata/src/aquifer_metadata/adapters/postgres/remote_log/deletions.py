@@ -130,15 +130,17 @@ async def mark_topic(
     """Marks a topic's remote partitions for deletion; after the commit they accept no new copies.
 
     Args:
-        connection: the transaction that disables tiering or deletes the topic, before it removes
-            the partitions.
-        tiered: also mark partitions without known segments, since a first copy may be in flight.
-        trace_id: for the history.
-        reason: for the history.
-        partitions: also mark this many partitions of a topic that has no rows for them.
+        connection: The transaction that disables tiering or deletes the topic. It must not have
+            removed the topic's partitions yet.
+        tiered: Whether the topic is tiered. If so, its partitions without known segments are marked
+            too, because a first copy may be in flight.
+        trace_id: Recorded in the segment history.
+        reason: Recorded in the segment history.
+        partitions: A number of partitions. The partitions below this number are marked even if the
+            database has no rows for them.
 
     Returns:
-        How many were marked.
+        The number of partitions that were not marked before.
     """
     values = {
         "topic_id": topic_id,
@@ -155,11 +157,13 @@ async def mark_topic(
 async def date_finished_deletions(
     connection: AsyncConnection, topic_ids: Collection[uuid.UUID], *, now_ms: int
 ) -> None:
-    """Raises the time of these topics' finished partition deletions to `now_ms`, when the topics are deleted.
+    """Sets the time of these topics' finished partition deletions to `now_ms`, unless it is later.
 
-    Such partitions were deleted earlier, when their topic left tiering. The recorded time decides
-    when a topic is forgotten, and a rebuild adopts any log that was written after it. Call this
-    after `mark_topic`, which locks the rows.
+    Call it when the topics are deleted, after `mark_topic`, which locks the rows.
+
+    A topic's remote partitions may have been deleted long before the topic, when its tiering was
+    disabled. Their time must still be that of the topic's deletion: it decides when the topic is
+    forgotten, and a rebuild adopts any log that was written after it.
     """
     if topic_ids:
         await connection.execute(_DATE_AGAIN, {"topic_ids": list(topic_ids), "now_ms": now_ms})

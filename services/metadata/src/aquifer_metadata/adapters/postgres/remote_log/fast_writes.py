@@ -197,7 +197,9 @@ class FastPath:
         )
 
     async def has_effect(self, values: Mapping[str, Any]) -> bool:
-        """Tries one write, and returns whether it applied. After False, nothing has changed.
+        """Performs one write if it is simple enough, and returns whether the write was applied.
+
+        After False, nothing has changed, and the caller must do the write in a transaction.
 
         Raises:
             RemoteStorageUnavailableError: The outcome may be unknown.
@@ -206,8 +208,8 @@ class FastPath:
         if await self._batcher.answer(write):
             return True
         if write.may_have_applied:
-            # After False, the caller would retry in a transaction, which could reject a write that
-            # has in fact succeeded.
+            # An earlier, cancelled run of the statement may have applied the write. Returning False
+            # would send the caller to a transaction, which could reject a write that has succeeded.
             raise RemoteStorageUnavailableError(
                 "the write shared a statement with a cancelled request, and may have been applied",
                 reason=ErrorReason.DATABASE_UNAVAILABLE,
@@ -228,7 +230,8 @@ class FastPath:
         try:
             applied = await self._database.write_once(work)
         except asyncio.CancelledError:
-            # The statement runs on, and the batcher repeats the writes of the other callers.
+            # PostgreSQL may still commit the statement. The batcher will repeat the writes of the
+            # callers that were not cancelled, and those callers must know of this earlier run.
             for write in writes:
                 write.may_have_applied = True
             raise

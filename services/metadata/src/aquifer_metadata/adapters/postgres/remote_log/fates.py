@@ -160,7 +160,9 @@ class Fates:
         """
 
         def moved(key: Key, row: FateRow) -> KeptStart:
+            # Start from the stored state, after the steps whose grace period has ended.
             kept = kept_start_of(row.start_offset, row.steps).at(self.earlier_ms(row))
+            # After a fall, the records from the reported log start on are live again.
             has_fallen = (before[key] or 0) > row.reported_offset
             if has_fallen:
                 return kept.after_fall(row.reported_offset)
@@ -171,10 +173,15 @@ class Fates:
     async def declare(self, starts: Sequence[DeclaredStart]) -> None:
         """Records the deletions that brokers and managers are about to make, as new log starts.
 
-        In a tiered partition the records get a grace period. In one that was tiered earlier, the
-        deletion is final. For a topic that has never been tiered nothing is recorded here: its
-        known bounds have the deletion, and `tiering_begins` takes it from there.
+        What is recorded depends on the partition:
+
+        - It is tiered: the deleted records get a grace period.
+        - It was tiered earlier, but is not now: the deletion is final.
+        - It has never been tiered: nothing. The audit's log bounds have the deletion, and
+          `tiering_begins` reads it from there if the topic is ever tiered.
         """
+        # `is_untiered` says that the log was not tiered when the broker made the declaration. If
+        # tiering has begun since, `_declare_late` records the declaration, and the rest skips it.
         already_recorded = await self._declare_late(
             _highest(start for start in starts if start.is_untiered)
         )
@@ -191,7 +198,7 @@ class Fates:
 
         def declared(key: Key, row: FateRow) -> KeptStart:
             kept = self.current(row)
-            if key in earlier_tierings and _is_off(row):
+            if key in earlier_tierings and _is_off(row):  # It was tiered earlier, but is not now.
                 return self._after_untiered_rise(kept, row, earlier_tierings[key], offsets[key])
             if not row.is_tiered or offsets[key] <= row.confirmed_offset:
                 return kept
@@ -203,10 +210,13 @@ class Fates:
         await self.change(offsets, declared)
 
     async def _declare_late(self, offsets: Mapping[Key, int]) -> Collection[Key]:
-        """Records the declarations that were made for an untiered log, but arrive after its tiering has begun.
+        """Records late declarations as final deletions, and returns their partitions.
 
-        Such a deletion is final, even if a leader's report has arrived first and given the records
-        a grace period. Returns the partitions among `offsets` that were in this case.
+        `offsets` has log starts that were declared while their logs were not tiered. A declaration
+        is *late* if the log's tiering has begun since. The others are ignored.
+
+        A leader's report of the new log start may have arrived first, and given the deleted records
+        a grace period. The final deletion replaces that grace period.
         """
         if not offsets:
             return ()
@@ -215,6 +225,8 @@ class Fates:
 
         def final(key: Key, row: FateRow) -> KeptStart:
             kept = self.current(row)
+            # Take out the step that reached the declared offset, and all later steps. Record the
+            # rise as final instead. `completed_by` then puts the later steps back.
             without_this_rise = kept.before_rise_to(offsets[key])
             return kept.completed_by(
                 self._after_untiered_rise(
@@ -227,17 +239,17 @@ class Fates:
         return earlier_tierings
 
     async def found_on_disks(self, connection: AsyncConnection, starts: Mapping[Key, int]) -> None:
-        """Records the deletions of untiered topics whose declarations a rebuild has lost.
+        """Records as final the deletions that a rebuild finds on the disks of untiered topics.
 
-        `starts` has the log starts that the brokers have found on their disks. The deletions are
-        final.
+        `starts` has the log starts that the brokers have found on their disks. The declarations of
+        those starts may have been lost with the database.
         """
         values = _given(starts) | {"offsets": list(starts.values())}
         earlier_tierings = _by_key(await untiered.OF_DISKS.rows(connection, values))
 
         def found(key: Key, row: FateRow) -> KeptStart:
             kept = kept_start_of(row.start_offset, row.steps)
-            if not _is_off(row):
+            if not _is_off(row):  # The partition is tiered.
                 return kept
             return self._after_untiered_rise(kept, row, earlier_tierings[key], starts[key])
 
@@ -280,15 +292,16 @@ class Fates:
         await self._record_final(connection, untiered.OF_KAFKA_REPORT, _given(keys))
 
     async def copy_begins_below(self, segment: RemoteLogSegmentMetadata, log_start: int) -> None:
-        """Records as final the deletions below `log_start`, when Apache Kafka makes a partition's first copy.
+        """Records as final the deletions that Apache Kafka made before a partition's first copy.
 
-        It covers a copy that arrives before the broker has reported the partition as tiered.
-        `log_start` is the log start that the copy has seen.
+        Those deletions were made while the partition was not tiered. `kafka_tiering_begins`
+        normally records them, but the first copied `segment` can arrive before the broker has
+        reported the partition as tiered. `log_start` is the log start at the time of the copy.
         """
         values = _given([key_of(segment.topic_id_partition)])
         values |= {"offset": log_start, "broker_id": segment.broker_id}
         await self._database.write(
-            lambda each: self._record_final(each, untiered.OF_KAFKA_COPY, values)
+            lambda connection: self._record_final(connection, untiered.OF_KAFKA_COPY, values)
         )
 
     async def _record_final(
@@ -297,7 +310,11 @@ class Fates:
         query: Query[untiered.TieringBeginning],
         values: Mapping[str, object],
     ) -> None:
-        """Records a final deletion up to the offset at which tiering begins, for each log that `query` selects."""
+        """Records as final the deletions that some logs made before their tiering began.
+
+        `query` selects the logs. Each comes with the offset at which its tiering begins, and with
+        what has become of the segments from any `earlier` period of tiering.
+        """
         logs = {log.earlier.key: log for log in await query.rows(connection, values)}
 
         def final(key: Key, row: FateRow) -> KeptStart:
@@ -354,7 +371,8 @@ class Fates:
         topic's.
         """
         grace_ms = self.grace_ms(row) if grace_ms is None else grace_ms
-        # A final deletion must not wait for the clock that is behind.
+        # A grace period begins by the later of the two clocks, so that it is never cut short. A
+        # final deletion is dated by the earlier clock, so that it is due at once.
         now_ms = max(self._clock.now_ms(), row.now_ms) if grace_ms else self.earlier_ms(row)
         return kept.after_rise(before, after, at_ms or now_ms, grace_ms)
 
@@ -363,8 +381,10 @@ class Fates:
     ) -> KeptStart:
         """Returns `kept` with a final deletion up to the offset `after`, made while the log was not tiered.
 
-        Records that are also in the segments of an `earlier` period of tiering stay in the trash
-        for as long as those segments, unless an erasure or a restore has taken the segments out.
+        The log may have been tiered in an `earlier` period, whose segments went to the trash when
+        that tiering ended. The deleted records below `earlier.tiered_offset` are also in those
+        segments, so they get the segments' grace period. They get none if an erasure or a restore
+        has already taken the segments out of the trash (`is_taken`).
         """
         if not earlier.is_taken:
             kept = self._after_rise(
@@ -375,8 +395,8 @@ class Fates:
                 earlier.gone_ms,
                 grace_ms=earlier.grace_ms,
             )
-        # The step has neither a time nor a grace period, so it counts only as far as the leader
-        # confirms it.
+        # The remaining records are deleted without a grace period. The step has the time 0, so it
+        # never counts as a recent declaration, and takes effect only as far as it is confirmed.
         return kept.after_rise(None, after, 0, 0)
 
     async def _change(
@@ -387,12 +407,15 @@ class Fates:
     ) -> Sequence[FateRow]:
         """Locks the partitions, stores the kept start that `changed` computes for each, and returns the old rows.
 
-        Partitions that the database does not know are skipped. A stored kept start never passes the
-        confirmed log start: any part above it is stored as a step that is due.
+        Partitions that the database does not know are skipped.
+
+        A stored kept start never passes the confirmed log start. If `changed` returns 100 but only
+        80 is confirmed, 80 is stored, with a step from 80 to 100 whose grace period has ended.
         """
         key_arrays = _given(keys)
         for lock in _LOCKS:
             await connection.execute(lock, key_arrays)
+        # The row of an unknown partition has an empty topic name.
         rows, changed_rows = (
             [row for row in await _READ.rows(connection, key_arrays) if row.topic],
             [],

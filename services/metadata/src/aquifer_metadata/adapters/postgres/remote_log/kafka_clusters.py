@@ -8,7 +8,7 @@ first to claim.
 import json
 import secrets
 import uuid
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Container, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from aquifer_core.ids import KafkaUuid
@@ -294,6 +294,8 @@ class SqlKafkaClusters:
         unique_led = {
             (partition.topic_id, partition.partition): partition for partition in led
         }.values()
+        # One statement stores the led partitions, and another raises the final log starts. Each
+        # takes its rows as JSON arrays, in which the first field, the topic id, is in hex.
         partition_updates = [
             (statement, json.dumps([(to_uuid(row.topic_id).hex, *row[1:]) for row in given]))
             for statement, given in ((_KEEP_LED, unique_led), (_RAISE_STARTS, final_starts))
@@ -301,7 +303,8 @@ class SqlKafkaClusters:
         ]
 
         async def work(connection: AsyncConnection) -> int:
-            reported_topic_ids = set(
+            # Read the topics of the previous report before this report replaces it.
+            previous_topic_ids = set(
                 await connection.scalars(_NAMED_BEFORE, values) if partition_updates else ()
             )
             if not previous_revision:
@@ -318,15 +321,9 @@ class SqlKafkaClusters:
                     if row.log_start_offset != (row.before or 0)
                 }
                 if old_starts and self._fates:
-                    # Tiering has just begun if the partition has no earlier log start, or the
-                    # broker's previous report lacked its topic (`key[0]`).
-                    if newly_tiered := [
-                        key
-                        for key in old_starts
-                        if old_starts[key] is None or key[0] not in reported_topic_ids
-                    ]:
-                        await self._fates.kafka_tiering_begins(connection, newly_tiered)
-                    await self._fates.log_starts_moved(connection, old_starts)
+                    await _record_moved_starts(
+                        connection, self._fates, old_starts, previous_topic_ids
+                    )
             return revision
 
         return await self._database.write(work)
@@ -430,3 +427,27 @@ class SqlKafkaClusters:
             if row.last is None or row.counts.segments < _COUNT_PAGE:
                 return totals
             partition, version = row.last
+
+
+async def _record_moved_starts(
+    connection: AsyncConnection,
+    fates: Fates,
+    old_starts: Mapping[tuple[uuid.UUID, int], int | None],
+    previous_topic_ids: Container[uuid.UUID],
+) -> None:
+    """Records how long the records stay in the trash that a report shows to be deleted.
+
+    Args:
+        old_starts: The previous log start of each partition whose start has moved, by topic id and
+            partition. It is None if the partition has not been reported before.
+        previous_topic_ids: The tiered topics in the broker's previous report.
+    """
+    # The deletions that a partition made before its tiering began get no grace period.
+    newly_tiered = [
+        (topic_id, partition)
+        for (topic_id, partition), old_start in old_starts.items()
+        if old_start is None or topic_id not in previous_topic_ids
+    ]
+    if newly_tiered:
+        await fates.kafka_tiering_begins(connection, newly_tiered)
+    await fates.log_starts_moved(connection, old_starts)

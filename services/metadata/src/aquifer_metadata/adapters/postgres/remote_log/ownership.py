@@ -41,9 +41,10 @@ class SqlSegmentOwnership:
 
     def __init__(self, database: Database) -> None:
         self._database = database
+        # Until this monotonic time, checks assume that no metadata topic is in use.
         self._no_topic_until_s = 0.0
-        self._invalidated_s = 0.0
-        self._checks = 0
+        self._invalidated_s = 0.0  # When that assumption was last dropped.
+        self._checks = 0  # The number of checks since the last `refresh_if_used`.
 
     def invalidate(self) -> None:
         """Forgets the cached state."""
@@ -55,7 +56,8 @@ class SqlSegmentOwnership:
         state: str | None = await self._database.scalar(STATE_IN_USE)
         if state is not None:
             self.invalidate()
-        elif started_s > self._invalidated_s:  # Otherwise the answer may already be outdated.
+        # If the cache was invalidated during the query, the answer may already be outdated.
+        elif started_s > self._invalidated_s:
             self._no_topic_until_s = started_s + metadata_topic.STATE_CACHE_S
         return state
 

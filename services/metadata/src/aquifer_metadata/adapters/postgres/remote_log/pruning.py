@@ -106,6 +106,7 @@ class RemoteLogPruning:
         self._kept_ms = kept_ms
         self._diskless_kept_ms = diskless_kept_ms
         self._batch_size = batch_size
+        # The sequence after which the next scan for diskless topics' entries begins.
         self._diskless_after = 0
 
     async def prune(self) -> int:
@@ -115,7 +116,9 @@ class RemoteLogPruning:
         """
         total, _ = await self._scan(PRUNE, self._kept_ms, 0)
         if self._diskless_kept_ms < self._kept_ms:
-            # This scan continues the last one, so that it does not read the longer history of other topics each time.
+            # Diskless topics have a shorter retention, and so a second scan. That scan resumes
+            # where it last stopped. From the beginning, it would read the older entries of all
+            # other topics each time.
             removed, self._diskless_after = await self._scan(
                 _PRUNE_DISKLESS, self._diskless_kept_ms, self._diskless_after
             )
@@ -126,8 +129,8 @@ class RemoteLogPruning:
         """Runs a pruning statement on each batch after the sequence `after`, until one has no old entry.
 
         An entry is old once its age exceeds `kept_ms`. Returns the number of deleted entries, and
-        the sequence after which a later scan can resume: the one before the last batch that had an
-        old entry.
+        the `after` with which a later scan can resume. That scan repeats the last batch that had an
+        old entry, because the batch may also have entries that are not old yet.
         """
         before_ms = self._clock.now_ms() - kept_ms
         resume_after, total = after, 0

@@ -87,13 +87,15 @@ class RemoteLogPurging:
 
         Most calls look only at recent deletions, and an occasional one looks at all.
         """
+        # `run.since_ms` says how far back this call looks. None stands for all deletions.
         run = self._sweeps.begin()
         query = _ALL_LEFT_OVER if run.since_ms is None else _RECENTLY_LEFT_OVER
         rows = await self._database.rows(query, run._asdict())
         keys = [PartitionKey(topic_id, partition) for topic_id, partition in rows]
         for key in keys:
             await self._forget(key)
-        if len(keys) < _LEFT_OVER_AT_ONCE:  # Otherwise the next call must look as far back again.
+        # After a full page, more may be left, so the next call must look as far back again.
+        if len(keys) < _LEFT_OVER_AT_ONCE:
             self._sweeps.complete(run)
         return len(keys)
 

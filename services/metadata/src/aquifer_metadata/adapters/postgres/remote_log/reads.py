@@ -277,6 +277,7 @@ class RemoteLogReads:
         self, tip: TopicIdPartition, from_offset: int
     ) -> AsyncIterator[Sequence[SegmentRow]]:
         """Yields pages of the segments that start at or after `from_offset`, by start offset and id."""
+        # Each page starts after a key. This key sorts after every segment below `from_offset`.
         after_offset, after_id = from_offset - 1, _LAST_ID
         while True:
             page = await self._rows(

@@ -114,9 +114,11 @@ async def unreference(connection: AsyncConnection, values: Mapping[str, Any]) ->
 async def reference_uncovered(connection: AsyncConnection, values: Mapping[str, Any]) -> None:
     """Makes the finished segments that nothing covers any more visible to lookups again.
 
-    `values` has a partition and, as `epochs`, `epoch_starts` and `epoch_ends`, the ranges of
-    offsets in which those segments may begin.
+    `values` has the partition's `topic_id` and `partition`, and three lists of equal length:
+    `epochs`, `epoch_starts` and `epoch_ends`. The lists give one range of offsets for each leader
+    epoch. Only the segments that begin in these ranges are examined.
     """
+    # The rows are the finished segments that begin in each range, and the referenced one before it.
     rows = await _UNCOVERED.rows(connection, values)
     again = [
         {

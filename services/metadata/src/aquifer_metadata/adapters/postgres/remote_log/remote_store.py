@@ -310,7 +310,8 @@ class SqlRemoteStore:
     ) -> AsyncIterator[list[RemoteLogSegmentMetadata]]:
         """Yields pages of the segments whose deletion has been unfinished for `min_age_ms`.
 
-        Only deletions for which no manager is responsible are included.
+        Managers finish the deletions of broker nodes' topics, and of partitions that are being
+        deleted. Those are left out, so the segments here are mainly Apache Kafka's.
         """
         before_ms, after = self._clock.now_ms() - min_age_ms, uuid.UUID(int=0)
         while rows := await self._read(_STALLED, before_ms=before_ms, after=after):

@@ -91,6 +91,7 @@ class SqlReplacements:
         async def work(connection: AsyncConnection) -> int:
             partition = await _take(connection, replacement)
             if (known := await write_steps.find_segment(connection, output.segment_id)) is not None:
+                # This is a repeated call. `replacement.at` gives the output a generation.
                 lifecycle.check_same_segment(known, replacement.at(known.generation).output)
                 return known.generation
             await _check(connection, replacement)
@@ -107,19 +108,21 @@ class SqlReplacements:
     async def commit_replacement(self, replacement: Replacement, *, keep_inputs_ms: int) -> None:
         """Finishes the output, and starts the deletion of the inputs. Idempotent.
 
-        Retention leaves the inputs' objects for `keep_inputs_ms`, for readers that have already
-        looked them up.
+        The inputs' objects stay in the store for another `keep_inputs_ms`, because a reader may
+        already have looked the inputs up.
         """
         output = replacement.output
         origin = self._origin(replacement, "compacted" if replacement.compacts else "rewritten")
 
         async def work(connection: AsyncConnection) -> None:
+            # An earlier call may have succeeded. The history shows that even if the output has been
+            # deleted since.
             if await connection.scalar(_WAS_FINISHED, segment_values(output)):
                 return
             partition = await _take(connection, replacement)
             begun = await write_steps.find_segment(connection, output.segment_id)
             if begun is not None and begun.state is _FINISHED:
-                return  # A repetition of this call had the lock first, and has finished it.
+                return  # A concurrent repeat of this call got the lock first, and has succeeded.
             if begun is None or begun.state is not _STARTED:
                 raise _lost(replacement, "it has been rolled back")
             if begun.generation != partition.generation:
@@ -170,8 +173,8 @@ async def _check(connection: AsyncConnection, replacement: Replacement) -> None:
 async def _obstacle(connection: AsyncConnection, tip: TopicIdPartition, compacts: bool) -> str:
     """Returns why a partition's segments cannot be replaced at present, or an empty string if they can.
 
-    `compacts` says that the replacement removes records. That also needs a compacted topic, and a
-    log without a gap that has not been accepted.
+    `compacts` says that the replacement removes records. It then has two further conditions: the
+    topic must be compacted, and every gap in the log must be accepted as a final loss.
     """
     row = (await connection.execute(_CONDITIONS, partition_key(tip).values)).one_or_none()
     # Apache Kafka's topics have no row.

@@ -190,12 +190,14 @@ class RemoteLogRetention:
     ) -> RetentionPlan:
         """Returns the segments that retention would delete now; of a large backlog, only the first ones."""
         values = plan_values(tip, lineage, policy, now_ms, self._sizes)
-        # One statement plans a small partition. Every row repeats the totals.
+        # First try one statement, which reads up to `self._sizes.whole` segments.
         rows = await self._database.fetch(PLAN, values)
-        remote_bytes, new_start = rows[0].remote_bytes, rows[0].moved_to
+        totals = rows[0]  # Every row repeats the totals.
+        remote_bytes, new_start = totals.remote_bytes, totals.moved_to
         chosen = _Candidates(tip, self._sizes.candidates)
         chosen.add(rows)
-        needs_pages = rows[0].segments >= self._sizes.whole
+        # If the statement reached that limit, its result may be incomplete, and is replaced.
+        needs_pages = totals.segments >= self._sizes.whole
         if needs_pages:
             chosen, remote_bytes, new_start = await self._database.snapshot(
                 lambda connection: self._pages(connection, tip, values)
@@ -223,6 +225,7 @@ class RemoteLogRetention:
             survey.add_page(surveyed, self._sizes.page)
         # Retention by size needs the total size, which is known only after the whole survey.
         expiry = _Expiry(total_bytes=survey.remote_bytes, chosen=chosen)
+        # This scan stops at the first retained segment, so its pages start small and then grow.
         page_size = self._sizes.first_step
         while not expiry.ended:
             parameters = {**values, "page_size": page_size}
@@ -266,6 +269,8 @@ def plan_values(
         "in_progress": [uuid.UUID(bytes=segment_id.raw) for segment_id in policy.in_progress],
         "copy_abandoned_after_ms": policy.copy_abandoned_after_ms,
         "now_ms": now_ms,
+        # The remaining values are the state of a scan before its first page. `_Survey` and
+        # `_Expiry` describe that state, and replace the values for later pages.
         "page_size": sizes.whole,
         "max_candidates": sizes.candidates,
         "after": _NO_OFFSET,

@@ -146,6 +146,7 @@ class RemoteLogRuns:
         # There is always a row, and every row repeats the partition's columns.
         if rows[0].delete_state == _FORGOTTEN:
             raise partition_gone(tip)
+        # Each segment comes with its first and last offset in the leader epoch.
         chain = [
             (found.first_offset, found.last_offset, segment_from_row(tip, found.segment))
             for row in rows

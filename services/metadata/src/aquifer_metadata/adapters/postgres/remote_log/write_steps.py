@@ -106,12 +106,13 @@ async def retire_replaced(
 ) -> None:
     """Starts the deletion of the segments that `segment` replaces, if it is a finished rewrite.
 
-    Call it when a manager or a rebuild has finished a segment. Retention leaves the replaced
-    segments' objects for `keep_ms`.
+    Call it when a manager or a rebuild has finished a segment. The replaced segments' objects stay
+    in the store for another `keep_ms`.
     """
     # Only a rewrite has a generation.
     if not segment.generation or segment.state is not _State.COPY_SEGMENT_FINISHED:
         return
+    # A segment is replaced if `segment` has a later generation and holds all of its offsets.
     replaced = [
         other
         for other in await find_overlapping(connection, segment)
@@ -140,7 +141,8 @@ async def apply_deletion_step(
     """Stores the start or the finish of the deletion of some segments of a locked partition.
 
     The caller has checked that the step is valid. The segments get consecutive versions from
-    `version` on. With `keep_ms`, retention leaves their objects for that long.
+    `version` on. If `keep_ms` is given, their objects stay in the store for that long after the
+    start of the deletion.
     """
     values = {
         **partition_key(segments[0].topic_id_partition).values,
@@ -157,6 +159,7 @@ async def apply_deletion_step(
     }
     if step.state is _State.DELETE_SEGMENT_STARTED:
         await connection.execute(statements.START_DELETIONS, values)
+        # Older copies that these segments had hidden become visible to lookups again.
         await references.reference_uncovered(connection, values)
     else:
         await connection.execute(statements.FINISH_DELETIONS, values)

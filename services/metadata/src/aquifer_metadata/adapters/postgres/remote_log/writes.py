@@ -60,15 +60,18 @@ class RemoteLogWrites:
         self._clock = clock
         self._trace_id = trace_id
         self._on_log_start = on_log_start
+        # The fast paths record copies, deletions of segments, and deletions of partitions.
         self._fast_copies = fast_writes.FastPath(database)
         self._fast_steps = fast_writes.FastPath(database, bulk_deletion.STEP)
         self._fast_moves = fast_writes.FastPath(database, bulk_deletion.MOVE_PARTITION)
+        # Each partition's lock admits one write at a time to the fast paths.
         self._turns: KeyedLocks[PartitionKey] = KeyedLocks()
 
     async def add(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int | None) -> None:
         """Records the start of a segment's copy. A retry changes nothing, and any other reuse of its id fails."""
         tip = metadata.topic_id_partition
         lifecycle.check_new_segment(metadata)
+        # The fast path does not store a segment's `rewrite`, so a rewrite needs the transaction.
         if not metadata.rewrite and await self._try_fast_path(
             self._fast_copies, fast_writes.add_values(metadata), tip, leader_epoch
         ):
@@ -79,7 +82,7 @@ class RemoteLogWrites:
             partition = await write_steps.take_partition(connection, tip, leader_epoch)
             lifecycle.check_partition_accepts_segments(tip, _delete_state(partition))
             added = await connection.scalar(statements.ADD, values | {"version": partition.version})
-            if not added:
+            if not added:  # The id is known. This raises unless the request is a retry.
                 await _check_known(connection, metadata)
             return bool(added)
 
@@ -106,6 +109,8 @@ class RemoteLogWrites:
             forgotten = _delete_state(partition) is _FORGOTTEN
             before = None if forgotten else await write_steps.find_segment(connection, segment_id)
             if before is None:
+                # The segment is unknown or deleted. The check below raises, unless the update only
+                # repeats the finish of the segment's deletion.
                 last_state = await _last_state(connection, segment_id, tip)
                 # A forgotten partition's segments count as deleted, even before they are purged.
                 is_deleted_with_partition = forgotten and last_state is not None
@@ -115,6 +120,8 @@ class RemoteLogWrites:
                 )
                 return False
             lifecycle.check_update(update, before.state)
+            # If the partition is not being deleted, an update with the reason that it is must be a
+            # delayed request from an earlier deletion.
             if _delete_state(partition) is None:
                 lifecycle.refuse_late_deletion(update, before.state)
             after = before.with_update(update)
@@ -126,6 +133,7 @@ class RemoteLogWrites:
                 | {"from_state": int(before.state), "version": partition.version}
             )
             await write_steps.apply_update(connection, before.state, after.state, values)
+            # This does nothing unless the update has finished the copy of a rewrite.
             if before.state is _State.COPY_SEGMENT_STARTED:
                 await write_steps.retire_replaced(connection, after, origin, keep_ms=0)
             return True
@@ -150,8 +158,9 @@ class RemoteLogWrites:
     async def try_move_deletion(self, metadata: RemotePartitionDeleteMetadata) -> bool:
         """Tries to record the next state of a partition's deletion on the fast path, and returns whether it did.
 
-        The fast path does not finish a deletion that leaves rows to purge. After False, nothing has
-        changed.
+        The fast path neither marks a partition, nor finishes the deletion of a partition that still
+        has segments or a task pause. After False, nothing has changed, and the caller must use
+        `move_deletion`.
         """
         values = bulk_deletion.move_values(metadata)
         return values is not None and await self._try_fast_path(
@@ -174,7 +183,7 @@ class RemoteLogWrites:
             lifecycle.check_partition_delete_transition(tip, before, metadata.state)
             if before is metadata.state:
                 return False
-            if before is None:
+            if before is None:  # This is the first step of a deletion, which marks the partition.
                 await _check_may_be_marked(connection, metadata, values)
             await connection.execute(
                 statements.MOVE_DELETION, values | {"version": partition.version}
@@ -275,8 +284,9 @@ async def _check_may_be_marked(
 ) -> None:
     """Refuses to mark a partition for deletion while its topic exists.
 
-    Deleting a topic or disabling its tiering marks the partitions directly. A request to mark one
-    of an existing topic is therefore a broker's late report of a deletion that was undone.
+    When a topic is deleted or its tiering is disabled, the metadata service marks the partitions
+    itself. A request to mark a partition of an existing topic must therefore be a broker's late
+    report of a deletion that has since been undone.
     """
     if await connection.scalar(statements.TOPIC_EXISTS, values):
         raise InvalidStateTransitionError(
@@ -295,11 +305,12 @@ async def _check_known(connection: AsyncConnection, added: RemoteLogSegmentMetad
     row = await statements.FIND.one_or_none(connection, values)
     if row is not None:
         tip = added.topic_id_partition
-        lifecycle.check_same_segment(
-            segment_from_row(write_steps.tip_of(row, tip) or _foreign(row), row.segment), added
-        )
+        # The stored segment may belong to another partition, which makes the comparison fail.
+        stored_tip = write_steps.tip_of(row, tip) or _foreign(row)
+        lifecycle.check_same_segment(segment_from_row(stored_tip, row.segment), added)
         return
-    # The segment's row is gone, and only the history knows its id.
+    # The segment has been deleted, and only the history knows its id. A deleted segment cannot be
+    # started again, so the check raises.
     [last] = await statements.LAST_EVENT.rows(connection, values)
     lifecycle.check_transition(added.segment_id, RemoteLogSegmentState(last.to_state), added.state)
 

@@ -109,6 +109,7 @@ class TopicForgetting:
         self._signal = signal
         self._clock = clock
         self._kept_ms = kept_ms
+        # The topics of Apache Kafka that the previous call found in no broker's report.
         self._absent_last_time: set[uuid.UUID] = set()
 
     async def forget(self) -> int:
@@ -116,9 +117,10 @@ class TopicForgetting:
 
         Call it after pruning the history, so that few of their events are left to delete.
 
-        Apache Kafka records no deletions, so its topic is due if no broker's report names it. The
-        topic must be absent at two successive calls, because a broker that is starting names no
-        topics.
+        A topic of broker nodes is due once its deletion is old enough and nothing is left of it.
+        Apache Kafka records no deletions, so a Kafka topic counts as deleted if it is *absent*: no
+        broker's report names it. The topic must be absent at two successive calls, because a broker
+        that is starting names no topics.
         """
         if (before_ms := await self._database.snapshot(self._clean_before_ms)) is None:
             return 0
@@ -126,6 +128,7 @@ class TopicForgetting:
         while rows := await self._database.rows(_SOME_DELETED, values):
             total += await self._forget({row.topic_id for row in rows}, before_ms)
         absent = {row.topic_id for row in await self._database.rows(_SOME_ABSENT, values)}
+        # Forget the topics that were also absent last time. The others wait for the next call.
         absent_twice, self._absent_last_time = (
             sorted(absent & self._absent_last_time),
             absent - self._absent_last_time,
@@ -164,6 +167,8 @@ class TopicForgetting:
                 for query in (_STILL_DELETED, _STILL_ABSENT)
                 for topic_id in await connection.scalars(query, values)
             }
+            # Raise the cluster's `forgotten_ms` to the time of these deletions, and prune the
+            # cluster's change log up to the last entry that names one of the topics.
             for statement in (_REMEMBER_TIME, _PRUNE_CHANGES):
                 await connection.execute(statement, {"topic_ids": list(gone)})
             for table in _LAST_ROWS:

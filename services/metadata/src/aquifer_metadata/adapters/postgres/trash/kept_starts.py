@@ -112,6 +112,7 @@ class SqlKeptStarts:
         if not rows or not rows[0].is_tiered:
             return 0
         kept = self._fates.current(rows[0])
+        # Earlier deletions may still be in their grace period, or new deletions may get one.
         has_grace_period = kept.steps or self._fates.grace_ms(rows[0])
         return min(kept.offset, log_start_offset) if has_grace_period else log_start_offset
 
@@ -144,12 +145,15 @@ class SqlKeptStarts:
         """Describes one partition's deleted records: their offsets, their size, and when they are erased."""
         fate = row.fate
         kept = self._fates.current(fate)
+        # A log start that a broker has just declared counts before any leader confirms it.
         log_start = (
             kept.known_log_start if fates.is_being_confirmed(fate) else fate.confirmed_offset
         )
+        # This is the longest grace time that any of the deleted records has left.
         owed_ms = kept.owed_ms(fate.now_ms, 0, kept.known_log_start)
-        # The leader's log start may be ahead of the recorded one. So if no step is recorded, the
-        # records are kept for as long as those of a deletion that is made now.
+        # Ask the trash's rules how long a segment with these records would stay. That is `owed_ms`,
+        # unless compaction shortens it. If no step is recorded, the leader may still have deleted
+        # records without reporting it yet. Those get a whole grace period from now.
         segment = DeletedSegment(
             topic=fate.topic,
             configs=fate.configs,
@@ -160,15 +164,18 @@ class SqlKeptStarts:
         max_keep_ms = keep_ms(segment, self._policy.rules())
         # The oldest step has the first records to be erased.
         until_ms = min([fate.now_ms + max_keep_ms, *(step.until_ms for step in kept.steps[:1])])
-        # The segments of a deleted partition leave whole, so it keeps nothing in place.
+        # A partition that is no longer tiered keeps nothing in place, because all its segments move
+        # to the store's trash. A tiered partition keeps records if a grace period applies.
         has_trash = fate.is_tiered and (kept.steps or self._fates.grace_ms(fate))
         where = TopicIdPartition(from_uuid(fate.topic_id), fate.topic, fate.partition)
+        # These offsets had a shorter grace period than earlier ones, and it has already ended.
         expired_ranges = kept.final_ranges(self._fates.earlier_ms(fate))
         return KeptRecords(
             partition=tip_to_pb(where),
             kept_start_offset=kept.offset,
             log_start_offset=max(log_start, kept.offset),
-            # Compaction may end the grace period early.
+            # The trash owes every record from this offset on. The offset is left out if the records
+            # may not stay for exactly `owed_ms`, as when compaction ends their grace period early.
             owed_offset=kept.owed_offset(fate.now_ms) if max_keep_ms == owed_ms else None,
             stored_offset=row.stored_offset,
             tiered_offset=row.tiered_offset if fate.is_tiered else max(log_start, kept.offset),

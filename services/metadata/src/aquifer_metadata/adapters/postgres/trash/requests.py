@@ -148,7 +148,7 @@ class SqlTrashRequests:
         while rows := await self._database.rows(_LIST, values):
             for row in rows:
                 request = TrashRequest.FromString(row.request)
-                request.is_due |= row.is_stale
+                request.is_due |= row.is_stale  # Its lease has ended without an update.
                 yield request
             values |= {"topic_id": rows[-1].topic_id, "new_name": rows[-1].new_name}
 
@@ -162,7 +162,7 @@ class SqlTrashRequests:
         """
 
         async def work(connection: AsyncConnection) -> TrashRequest:
-            await change_log.begin(connection)
+            await change_log.begin(connection)  # Takes the cluster's lock.
             await check_not_recovering(connection)
             await check_topics_writable(connection)
             if rival := (await connection.execute(_RIVAL, _key(given))).first():
@@ -172,15 +172,19 @@ class SqlTrashRequests:
                     f" wait for that with `aquifer trash restore {command}`, and repeat",
                     reason=ErrorReason.NOT_READY,
                 )
+            # `earlier` is the stored request for this topic and new name. If none is stored, its
+            # revision is 0.
             earlier, request = await _read(connection, given), _copy(given)
-            if (restore := request.restore).name:  # An erasure has no new name.
+            if (restore := request.restore).name:  # Only a restore has a new name.
                 if earlier.revision and not earlier.is_finished:
                     return earlier
                 asked = Reservation(restore.name, request.topic_id, restore.min_partitions)
                 restore.target.CopyFrom(await self._reservations.reserve_within(asked, connection))
+                # List the offsets that the restore cannot expect to find in the trash.
                 restore.accepted.extend([gap async for gap in _not_owed(connection, request)])
             request.revision, request.is_due = earlier.revision, True
             await _save(connection, request)
+            # Also delete the finished requests that are older than the grace period.
             await connection.execute(_PRUNE, {"grace_ms": self._reservations.policy.grace_ms})
             return request
 
@@ -200,14 +204,14 @@ class SqlTrashRequests:
         is_ready_to_serve = bool(given.restore.partitions) and not given.restore.is_served
 
         async def work(connection: AsyncConnection) -> TrashRequest:
-            if is_ready_to_serve:
+            if is_ready_to_serve:  # Creating the topic needs the cluster's lock.
                 await change_log.begin(connection)
             await check_not_recovering(connection)
             earlier, request = await _read(connection, given), _copy(given)
             if not earlier.revision or earlier.revision != given.revision:
                 raise ConcurrentUpdateError("the request was replaced, or another service has it")
             request.is_due = False
-            if reserved_id := _unserved_id(request):
+            if reserved_id := _unserved_id(request):  # A restore whose topic is not created yet.
                 if not await connection.scalar(IS_RESERVED, {"topic_id": reserved_id}):
                     options = f"--topic-id={from_uuid(reserved_id)} --heal"
                     _fail(
@@ -232,8 +236,10 @@ class SqlTrashRequests:
     ) -> None:
         """Makes a restore's new topic available, and records its gaps as accepted.
 
-        For broker nodes it creates the topic, and fails the request if that is refused. Read
-        replicas of Apache Kafka only need the request to say that it is served.
+        For broker nodes, the topic is created. If its creation is refused, the request fails.
+
+        For Apache Kafka, nothing is created. Only read replicas serve the new topic, and they do so
+        as soon as the request is marked as served.
         """
         restore = request.restore
         if not restore.target.kafka_cluster_id:
@@ -276,8 +282,9 @@ async def _not_owed(
 ) -> AsyncIterator[MissingOffsets]:
     """Yields the offsets of the request's topic that the trash is not expected to have.
 
-    They are the gaps that were accepted, and the offsets that earlier partial restores have taken
-    out of the trash without raising the kept start.
+    They are the topic's accepted gaps, and the offsets that earlier partial restores have taken. A
+    partial restore takes only some of the deleted records out of the trash, and does not raise the
+    kept start.
     """
     for gap in await connection.execute(_ACCEPTED, _key(request)):
         yield MissingOffsets(**gap._asdict())
@@ -285,17 +292,18 @@ async def _not_owed(
         restore = TrashRequest.FromString(serialized).restore
         if not (restore.is_served and restore.is_partial):
             continue
+        # In each partition, the restore took a range of offsets, except for the gaps that it found.
         for restored in restore.partitions:
             partition, restored_offsets = (
                 restored.partition,
                 range(restored.start_offset, restored.end_offset + 1),
             )
-            gaps = (part for part in restore.gaps if part.partition == partition)
-            for part in without(
+            gaps = (gap for gap in restore.gaps if gap.partition == partition)
+            for taken in without(
                 [restored_offsets], (range(gap.start_offset, gap.end_offset) for gap in gaps)
             ):
                 yield MissingOffsets(
-                    partition=partition, start_offset=part.start, end_offset=part.stop
+                    partition=partition, start_offset=taken.start, end_offset=taken.stop
                 )
 
 

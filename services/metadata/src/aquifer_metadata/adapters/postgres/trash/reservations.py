@@ -149,8 +149,10 @@ class SqlReservations:
         changes = await change_log.begin(connection)
         await check_topics_writable(connection)
         source_id = to_uuid(KafkaUuid.parse(asked.source_topic_id))
+        # The random id is used only if no earlier call has reserved one.
         values = {"name": name, "source": source_id, "topic_id": to_uuid(KafkaUuid.random())}
         if cluster_id := await connection.scalar(_KAFKA_CLUSTER, values):
+            # The source topic belongs to this cluster of Apache Kafka.
             served = await KAFKA_TOPICS.rows(connection, {"cluster_id": cluster_id})
             _refuse_taken(next((row.name for row in served if row.name == name), None))
             topic_id = await connection.scalar(_FOR_KAFKA, values | {"cluster_id": cluster_id})
@@ -190,7 +192,9 @@ class SqlReservations:
         configs = configs_to_store(with_default_mode(_CONFIGS, await load_brokers(connection)))
         if any(map(is_protected, await connection.scalars(_SOURCE_CONFIGS, values))):
             configs[PROTECTED] = "true"
+        # A partition's saved state is empty, because it has never been on a broker.
         shape = {"configs": json.dumps(configs), "partitions": json.dumps([{}] * count)}
+        # The entry stays in the trash for at least the default grace period.
         grace_ms = max(self.policy.grace_ms or 0, DEFAULT_GRACE_MS)
         values = values | shape | {"count": count, "grace_ms": grace_ms}
         return await connection.scalar(_FOR_NODES, values)

@@ -114,6 +114,8 @@ class KeptTopic:
         """
         before = {**self.configs, EXPIRATION_PAUSED: "true"}
         configs = configs_to_store({**before, **given.configs}, before, given.configs)
+        # These three configs make up the topic's kind. A client starts a conversion by setting
+        # `DISKLESS_MODE`, so the error for `CONVERSION` names that config instead.
         for key in (REMOTE_STORAGE_ENABLE, DISKLESS_ENABLE, CONVERSION):
             if self.configs.get(key, "false").lower() != configs.get(key, "false").lower():
                 config_name = DISKLESS_MODE if key == CONVERSION else key
@@ -130,7 +132,8 @@ class KeptTopic:
             InvalidRequestError: The request has fewer partitions than the topic, or other replicas.
         """
         refused = partial(InvalidRequestError, metadata={"topic": given.name})
-        # A partition count or replication factor of -1 means that the request leaves it out.
+        # The request gives its partition count either by its assignments or as `num_partitions`.
+        # A count or a replication factor of -1 means that the request leaves it out.
         if 0 <= (len(given.assignments) or given.num_partitions) < len(partitions):
             cause = (
                 f"topic id {given.topic_id} had {len(partitions)} partitions; create enough "
@@ -143,6 +146,7 @@ class KeptTopic:
             for partition in partitions
         )
         changes_factor = given.replication_factor not in (-1, partitions[0].replication_factor)
+        # A coordinated topic has no logs on disks, so its replicas do not matter.
         if not is_coordinated(self.configs) and (changes_factor or any(has_other_replicas)):
             cause = (
                 f"topic id {given.topic_id} returns to the brokers that have its logs; leave the "
@@ -184,7 +188,7 @@ async def partitions_of(
         PreconditionError: Remote data of the topic is being deleted, or nothing tells where its
             logs ended.
     """
-    if not kept.saved:
+    if not kept.saved:  # The topic is hidden.
         (hidden,) = await load_hosted_topics(connection, [kept.topic_id])
         return hidden.partitions
     topic_id, count = from_uuid(kept.topic_id), len(kept.saved)
@@ -194,7 +198,9 @@ async def partitions_of(
     withdrawn = {broker.broker_id for broker in brokers if broker.is_withdrawn}
     replicas = kept.replicas_among(await known_brokers(connection))
     has_replicas = not is_coordinated(kept.configs)
-    # A partition whose brokers are all gone borrows the replicas of the first one that has some.
+    # `replicas` has each partition's former brokers that still exist. A partition without any gets
+    # the brokers of the first partition that has some. If no partition has any, or the topic is
+    # coordinated, the partitions are placed like those of a new topic.
     if has_replicas and (fallback_replicas := next(filter(None, replicas), None)):
         partitions = tuple(
             leadership.created(number, own_replicas or fallback_replicas, live, withdrawn)
@@ -203,6 +209,7 @@ async def partitions_of(
     else:
         partitions = await factory.of_new(connection, new)
     if is_true(kept.configs, REMOTE_STORAGE_ENABLE):
+        # Raise the leader epochs above those of the topic's remote segments and journal logs.
         partitions = await known_topics.attached(connection, new, partitions)
     return tuple(
         map(partial(_returned, has_replicas=has_replicas), partitions, kept.saved, strict=True)
@@ -216,7 +223,7 @@ def _returned(new: PartitionInfo, saved: Mapping[str, Any], *, has_replicas: boo
     until they have compared their logs, and a sole replica starts as a recovering leader.
     `has_replicas` is False for a coordinated topic, which needs neither.
     """
-    if not saved:
+    if not saved:  # The partition has never been on a broker.
         return new
     leader_epoch = max(new.leader_epoch, saved["leader_epoch"] + 1)
     new = replace(new, leader_epoch=leader_epoch, partition_epoch=saved["partition_epoch"] + 1)
@@ -247,11 +254,14 @@ async def hide(
     if is_true(kept.configs, REMOTE_STORAGE_ENABLE):
         await known_topics.take_deletion_back(connection, from_uuid(topic_id), **event)
     elif await known_topics.has_segments(connection, topic_id):
-        # The topic gave up its segments when tiering was disabled, which a rebuild may have forgotten.
+        # The topic is not tiered, so its segments were to be deleted when its tiering was disabled.
+        # A rebuild may have lost that mark, so they are marked again.
         reason = "tiering disabled"
         await mark_topic(connection, topic_id, kept.name, tiered=False, reason=reason, **event)
     await insert_partitions(connection, [(topic_id, partition) for partition in partitions])
+    # Restore the known bounds, and empty the saved partitions, which makes the topic a hidden one.
     await connection.execute(_UNPACK, {"topic_id": topic_id})
+    # A topic that a link is still copying has no logs in the journal.
     if is_coordinated(kept.configs) and not is_being_copied(kept.configs):
         await _continue_logs(connection, topic_id, len(partitions))
     changes.topic_ids.add(topic_id)
@@ -260,13 +270,14 @@ async def hide(
 async def _continue_logs(connection: AsyncConnection, topic_id: uuid.UUID, count: int) -> None:
     """Starts the logs that the journal lacks for a coordinated topic with `count` partitions.
 
-    A new log continues after its remote segments. If the topic had no logs, its groups' saved
-    offsets are therefore moved back to at most those ends.
+    A new log begins where its remote segments end. If the topic had no logs, a group's saved offset
+    may lie beyond that point, and the group would skip new records. Such offsets are moved back.
     """
     had_logs = await known_topics.has_logs(connection, topic_id)
     await start_logs(connection, [(topic_id, number) for number in range(count)])
     if not had_logs:
         logs = tables.coordinated_log.c
+        # Each row makes a `ResumedLog`: a partition, and the epoch and offset at which it resumes.
         query = select(logs.topic_id, logs.partition, logs.released_epoch + 1, logs.end_offset)
         rows = await connection.execute(query.where(logs.topic_id == topic_id))
         await rewind_saved_groups(connection, list(map(ResumedLog._make, rows)))
@@ -281,9 +292,11 @@ async def reveal(
     """
     connection, topic_id = changes.connection, kept.topic_id
     names = {"topic_id": topic_id, "name": kept.name, "collision_name": collision_name(kept.name)}
+    # `paused_by_restore` says that this pause of expiration is no reason to keep WAL files.
     state = {"configs": dict(configs), "paused_by_restore": is_true(configs, EXPIRATION_PAUSED)}
     await connection.execute(insert(tables.topic).values(names | state))
     await connection.execute(_TAKE_BACK, {"topic_id": topic_id})
+    # Brokers close and reopen a revealed topic's logs, which needs new leader epochs.
     await deleted_topics.begin_epochs(connection, [topic_id])
     # No unclean election is held in the trash, but the revealed topic's configs may allow one.
     is_of_topic = tables.topic_partition.c.topic_id == topic_id

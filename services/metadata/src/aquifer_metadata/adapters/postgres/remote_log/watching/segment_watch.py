@@ -47,8 +47,8 @@ class _Partition:
     """A watched partition.
 
     Attributes:
-        is_woken: It may have changed since its last read began.
-        has_caught_up: The caller has been told so.
+        is_woken: The partition may have changed since its last read began.
+        has_caught_up: The caller has been told that it has received everything so far.
     """
 
     watch: _Watch
@@ -129,16 +129,19 @@ class _Watch:
         queue: dict[int, _Partition],
         read: Callable[[Sequence[Asked]], Awaitable[list[PartitionUpdate]]],
     ) -> list[PartitionUpdate]:
-        """Reads the next page of the first partitions in `queue`, and returns the updates that are news.
+        """Reads the next page of the first partitions in `queue`, and returns the updates to send.
 
-        `read` may answer for only the first part of the batch; the other partitions keep their
-        places. A partition is queued again if it has more to read or has changed meanwhile, and is
-        removed after an error.
+        An update is not sent if the caller had already caught up and the cursor has not moved.
+
+        `read` may return updates for only the first part of the batch. The other partitions keep
+        their places in the queue. A partition with an update is queued again if it has more to
+        read, or has changed during the read. After an error, the partition is no longer watched.
         """
         batch = list(islice(queue.values(), _MAX_BATCH))
         for partition in batch:
-            partition.is_woken = False
-        news, updates = [], await read(batch) if batch else ()
+            partition.is_woken = False  # A change during the read sets the flag again.
+        updates = await read(batch) if batch else ()
+        news = []
         for partition, update in zip(batch, updates, strict=False):
             del queue[partition.id]
             if not partition.has_caught_up or update.cursor != partition.cursor:

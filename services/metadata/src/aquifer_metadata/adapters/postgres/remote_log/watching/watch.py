@@ -150,11 +150,13 @@ class RemoteLogWatch:
             OffsetOutOfRangeError: The changes after `from_version` have been pruned.
         """
         await self._poll.run()
+        # The poll sets `woken` whenever the partition changes. It is registered before the first
+        # read, so that no change is missed.
         woken = asyncio.Event()
         self._poll.add(tip, woken, from_version)
         try:
             current_version, history_from = await self._versions(tip)
-            if 0 < from_version < history_from:
+            if 0 < from_version < history_from:  # The history is pruned up to `history_from`.
                 raise OffsetOutOfRangeError(
                     f"changes of {tip} up to version {history_from} were pruned from the history; watch from 0",
                     metadata={"offset": str(from_version)},
@@ -163,6 +165,8 @@ class RemoteLogWatch:
             if from_version == 0:
                 async for change in self._present(tip, current_version):
                     yield change
+            # The caller has everything up to `version`. If that is all there is, wait for a change
+            # before querying the history.
             version = from_version or current_version
             if version >= current_version:
                 await woken.wait()
@@ -194,6 +198,8 @@ class RemoteLogWatch:
         The state is its segments, its log start and the state of its deletion. A segment that
         changes meanwhile may be left out here, and appears in the history with its later version.
         """
+        # The log start and the deletion state are at most two changes. They are merged by version
+        # into the pages of segments.
         partition_changes = deque(
             _partition_change(row) for row in await self._rows(_PRESENT_STATE, tip, until=until)
         )

@@ -196,27 +196,30 @@ class WatchPages:
         rows: Sequence[R],
         convert: Callable[[Asked, Sequence[R], bool], PartitionUpdate],
     ) -> Iterator[PartitionUpdate]:
-        """Yields an update for each partition of the batch, up to the one at which the row limit cut `rows` off.
+        """Groups a statement's `rows` by partition, and yields an update for each partition.
 
-        `convert` makes the update from a partition, its rows, and whether more rows may follow. A
-        partition without rows is unchanged. One whose cursor is outside its history is reset, so
-        that it is loaded again.
+        A row's `number` is its partition's position in `batch`, from 1. If the statement reached
+        its row limit, the last partition in `rows` may have more rows, and the partitions after it
+        get no update.
+
+        `convert` makes the update from a partition, its rows, and whether more rows may follow.
         """
         pages = {position: list(page) for position, page in groupby(rows, attrgetter("number"))}
         cut_position = rows[-1].number if len(rows) == self._max_rows else None
         for position, asked in enumerate(batch[:cut_position], 1):
             page, cursor = pages.get(position), asked.cursor
-            if page is None:
+            if page is None:  # The partition has not changed.
                 yield PartitionUpdate(asked.id, cursor=cursor, caught_up=True)
             elif cursor and not page[0].history_from <= cursor.version <= page[0].current:
+                # The history after the cursor is pruned, or the cursor is ahead of the partition.
+                # The caller must load the partition again.
                 yield PartitionUpdate(asked.id, reset=True)
-            elif page[0].entry is None:
+            elif page[0].entry is None:  # The only row has the partition's state, and no entry.
                 yield convert(asked, page, False)
             else:
+                has_more = len(page) == self._page_size or position == cut_position
                 try:
-                    yield convert(
-                        asked, page, len(page) == self._page_size or position == cut_position
-                    )
+                    yield convert(asked, page, has_more)
                 except (AquiferError, KeyError, TypeError, ValueError) as error:
                     text = f"the database has an invalid segment of {asked.tip}: {error}"
                     yield PartitionUpdate(asked.id, error=text)
@@ -237,9 +240,9 @@ def _after_changes(asked: Asked, page: Sequence[_ChangeRow], has_more: bool) -> 
 def _after_load(asked: Asked, page: Sequence[_LoadRow], has_more: bool) -> PartitionUpdate:
     """Returns the update for one page of a partition's existing segments, with the cursor after that page.
 
-    The cursor keeps the version at which the load began. A segment that changes between two pages
-    is in neither, so if the partition has changed since that version, it catches up only by reading
-    the history.
+    The cursor keeps the partition's version from the start of the load, and the load skips any
+    segment that has changed since. If the partition's version has risen meanwhile, the caller has
+    therefore not caught up after the last page, and must still read the history from that version.
     """
     last_row = page[-1]
     load_version = asked.cursor.version if asked.cursor else last_row.current
