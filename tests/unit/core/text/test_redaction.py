@@ -8,6 +8,9 @@ from aquifer_core.text.redaction import quotable
     ("value", "shown"),
     [
         ("https://alice:password@s/s@localhost:9000/a", "https://alice:[hidden]@localhost:9000/a"),
+        (f"postgresql://app:{'t' * 300}@db/a", "postgresql://app:[hidden]@db/a"),
+        (f"postgresql://iam:db:5432/?X={'t' * 3000}@db/a", "postgresql://iam:[hidden]@db/a"),
+        (f"bob:{'t' * 3000}@host:9000", "bob:[hidden]@host:9000"),
         ("alice:pass@host:9000", "alice:[hidden]@host:9000"),
         ("3ssl.key.password = two words", "3ssl.key.password =[hidden]"),
         ("-----BEGIN PRIVATE KEY-----\nMIIE", "-----BEGIN[hidden]"),

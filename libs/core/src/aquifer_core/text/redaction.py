@@ -10,7 +10,11 @@ __all__ = ["HIDDEN", "quotable", "without_url_passwords"]
 HIDDEN: Final = "[hidden]"
 
 # Up to the last `@`, because a password that is not percent-encoded may contain any character.
-_URL_PASSWORD: Final = re.compile(r"(://[^\s/@:]{0,256}:)\S{0,256}@")
+_SHORT_PASSWORD: Final = r"\S{0,256}"
+# A token may be of any length. That of Amazon RDS has one colon, and allowing no more keeps the
+# search linear.
+_TOKEN: Final = r'(?:[^\s:@"]*+:)?[^\s:@"]*+'
+_URL_PASSWORD: Final = re.compile(rf"(://[^\s/@:]{{0,256}}:)(?:{_SHORT_PASSWORD}|{_TOKEN})@")
 _ADDRESS_PASSWORD: Final = re.compile(r"^([^\s/@:]+:)(?!//)\S*@(?=[\w.-]+:\d)")
 _BEFORE_SECRET: Final = re.compile(
     r"(password|secret[\w.]{0,32}|jaas\.config|dsn)\s*=|-----BEGIN", re.IGNORECASE
@@ -32,11 +36,11 @@ def quotable(value: str) -> str:
     of secret are hidden: a key or token in place of its file's path, a secret setting that was
     joined to the same line, and the password in a URL or address. A long value is cut.
     """
+    text = _ADDRESS_PASSWORD.sub(rf"\1{HIDDEN}@", without_url_passwords(value))
     # More text is searched than is quoted, because a secret may extend past the final cut.
-    text = value[: 2 * QUOTED_SETTING.most]
+    text = text[: 2 * QUOTED_SETTING.most]
     if _KEY_OR_TOKEN.fullmatch(text.strip()):
         return HIDDEN
     if found := _BEFORE_SECRET.search(text):
         text = text[: found.end()] + HIDDEN
-    text = _ADDRESS_PASSWORD.sub(rf"\1{HIDDEN}@", without_url_passwords(text))
     return text if len(text) <= QUOTED_SETTING.most else f"{text[: QUOTED_SETTING.most]}..."
