@@ -154,6 +154,7 @@ def to_status(error: BaseException, request_id: str = "") -> status_pb2.Status:
     pairs = list(error.metadata.items())[:_MAX_PAIRS]
     metadata = {key: _cut(value, _MAX_VALUE_BYTES) for key, value in pairs}
     if _class_of(code, error.reason) is not cls:
+        # The receiver would infer another class from the code and the reason, so name the class.
         metadata[_KIND] = cls.__name__
     info = error_details_pb2.ErrorInfo(reason=error.reason.value, domain=DOMAIN, metadata=metadata)
     details = [_packed(info)]
@@ -187,6 +188,8 @@ def from_status(status: status_pb2.Status) -> AquiferError:
         return _bare(code, status.message, retry_after_ms)
     metadata = dict(info.metadata)
     reason = _reason(info.reason)
+    # The sender may have named the exception class. If it has not, or if the name is unknown or
+    # does not fit the status code, the class is inferred from the code and the reason.
     cls = _BY_KIND.get(metadata.pop(_KIND, ""))
     if cls is None or CODES[cls] is not code:
         cls = _class_of(code, reason)
@@ -233,8 +236,9 @@ def is_synthetic(code: StatusCode, message: str) -> bool:
 def from_cancellation(error: BaseException) -> AquiferError | asyncio.CancelledError:
     """Returns the error to raise for a call that was cancelled or found its channel closed.
 
-    If the calling task itself is being cancelled, that is the unchanged `CancelledError`. Otherwise
-    the channel aborted the call, and the peer counts as unavailable.
+    If the calling task itself is being cancelled, its `CancelledError` is returned unchanged.
+    Otherwise the channel aborted the call, and the returned error says that the peer is
+    unavailable.
     """
     task = asyncio.current_task()
     if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0:
@@ -264,7 +268,7 @@ def _bare(code: StatusCode, message: str, retry_after_ms: int | None) -> Aquifer
     if code is StatusCode.RESOURCE_EXHAUSTED and _TOO_LARGE in message:
         return _too_large(text)
     cls = _BY_CODE.get(code, core.InternalError)
-    if code not in _BY_CODE:
+    if code not in _BY_CODE:  # The code has no class of its own, so the text has to name it.
         text = f"{code.name}: {text}"
     if code is StatusCode.UNIMPLEMENTED:
         text += "; check that the address leads to the right service, or finish the upgrade"
@@ -281,8 +285,8 @@ def _in_plain_words(code: StatusCode, message: str) -> str:
 def _too_large(text: str) -> AquiferError:
     """Returns the error for an oversized request or response.
 
-    gRPC reports that as RESOURCE_EXHAUSTED, but the error gets another class because a retry cannot
-    help.
+    gRPC reports both as RESOURCE_EXHAUSTED, which normally becomes a `QuotaExceededError`. A retry
+    cannot help here, so the error gets another class.
     """
     if text.startswith(_REQUESTS_TOO_LARGE):
         return core.InvalidRequestError(

@@ -62,6 +62,7 @@ async def _check(
             check_call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(_CHECK)
             response = await check_call(_request(service), timeout=deadline_s)
     except grpc.aio.AioRpcError as error:
+        # gRPC reports a bad TLS file only as a failed connection, so the files are checked first.
         problem = _file_problem(files) or f"{error.code().name}: {error.details()}"
     except (OSError, ValueError) as error:
         problem = _file_problem(files) or str(error)
@@ -72,6 +73,7 @@ async def _check(
 
 def _channel(address: str, files: _Files | None, server_name: str | None) -> grpc.aio.Channel:
     """Opens a channel for the check, with TLS if `files` names the CA, certificate and key files."""
+    # With a pool of its own, the channel shares no connection with others in this process.
     options: list[tuple[str, int | str]] = [("grpc.use_local_subchannel_pool", 1)]
     if not is_exposed(address):  # An address on this machine is never reached through a proxy.
         options.append(("grpc.enable_http_proxy", 0))
@@ -80,8 +82,8 @@ def _channel(address: str, files: _Files | None, server_name: str | None) -> grp
     authorities, certificates, key = (
         None if file is None else file.read_bytes().removeprefix(codecs.BOM_UTF8) for file in files
     )
-    if (certificates is None) is not (key is None):
-        # gRPC would abort the process.
+    if (certificates is None) != (key is None):
+        # Given only one of the two, gRPC would abort the process.
         raise ValueError("the certificate and its key must be set together")
     if server_name is not None:
         options.append(("grpc.ssl_target_name_override", server_name))
@@ -111,8 +113,10 @@ def _file_problem(files: _Files | None) -> str | None:
 
     from aquifer_rpc.tls.files import TlsFiles  # noqa: PLC0415
 
+    authorities, certificates, key = files
     try:
-        TlsFiles(authorities=files[0], certificates=files[1], key=files[2], interval_s=0)
+        # The constructor loads and validates the files.
+        TlsFiles(authorities=authorities, certificates=certificates, key=key, interval_s=0)
     except InvalidConfigurationError as error:
         return error.message
     return None

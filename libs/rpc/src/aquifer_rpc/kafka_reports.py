@@ -85,13 +85,15 @@ def leaders_of(brokers: Sequence[ReportedBroker]) -> dict[tuple[str, int], Repli
         claimed_leaders,
         key=lambda replica: (replica.state.led.leader_epoch, -replica.broker.age_ms),
     )
+    # For each partition, a newer claim overwrites an older one.
     return {(replica.topic.topic_id, replica.state.partition): replica for replica in oldest_first}
 
 
 def missed_brokers(brokers: Sequence[ReportedBroker]) -> list[ReportedBroker]:
     """Returns the brokers of one cluster that are not reporting, and whose absence matters.
 
-    A broker whose last report had no replicas is left out while any other broker reports.
+    An absence matters if the broker's last report listed tiered topics, or if no broker of the
+    cluster is reporting.
     """
     is_any_reporting = any(map(is_reporting, brokers))
     return [
@@ -109,7 +111,9 @@ def broker_name(cluster_id: str, broker_id: int) -> str:
 def silence_finding(broker: ReportedBroker, *, may_run: bool = True) -> Finding:
     """Returns the finding for a broker that has stopped or is not reporting.
 
-    `may_run` is False if Kafka itself says that the broker is down.
+    A silent broker may still be running, with tiering turned off. The remedy warns of that if the
+    broker had tiered topics. Pass `may_run=False` to omit the warning when Kafka itself says that
+    the broker is down.
     """
     report, age = broker.report, as_duration(broker.age_ms)
     name = broker_name(report.cluster_id, report.broker_id)
@@ -182,14 +186,32 @@ def plugin_findings(broker: ReportedBroker) -> Iterator[Finding]:
     for key in report.reached_limits:
         cause = f"{name} {_LIMIT_EFFECTS.get(key, 'has reached a limit')}"
         yield FindingCode.KAFKA_LIMIT.found(name, cause, f"unless that is intended, raise `{key}`")
+    yield from _replica_findings(broker, name)
+    if report.deletion_error:
+        yield FindingCode.TIERING_FAILING.found(
+            name,
+            (
+                f"{name} has yet to delete the segments of {report.pending_deletions} of its "
+                f"former partitions: {report.deletion_error}"
+            ),
+            "it is retried, also after a restart",
+        )
+
+
+def _replica_findings(broker: ReportedBroker, name: str) -> Iterator[Finding]:
+    """Yields findings for replicas that are slow to load their metadata, or cannot read a segment.
+
+    `name` is the broker's name in the findings.
+    """
     troubled = [
         replica
         for replica in replicas_of(broker)
         if replica.state.loading_ms or replica.state.failures
     ]
-    if slow_partitions := [
+    slow_partitions = [
         replica.name for replica in troubled if replica.state.loading_ms > _SLOW_LOAD_MS
-    ]:
+    ]
+    if slow_partitions:
         yield FindingCode.PARTITION_NOT_LOADED.found(
             name,
             f"{name} cannot load the segment metadata of {len(slow_partitions)} of its partitions",
@@ -205,12 +227,3 @@ def plugin_findings(broker: ReportedBroker) -> Iterator[Finding]:
                 f"run `aquifer scrub {shell_arguments(topic_name, partition)}`",
                 [replica.name],
             )
-    if report.deletion_error:
-        yield FindingCode.TIERING_FAILING.found(
-            name,
-            (
-                f"{name} has yet to delete the segments of {report.pending_deletions} of its "
-                f"former partitions: {report.deletion_error}"
-            ),
-            "it is retried, also after a restart",
-        )

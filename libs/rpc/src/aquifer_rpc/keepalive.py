@@ -8,10 +8,13 @@ _TIMEOUTS_PER_PING: Final = 5
 def keepalive_options(time_s: float, timeout_s: float) -> list[tuple[str, int]]:
     """Returns the gRPC options that ping a peer from which nothing has arrived for `time_s`.
 
-    A host that has vanished acknowledges no packet, so the kernel ends its connection after
-    `timeout_s`. A proxy, or the kernel of a frozen process, acknowledges every packet, so only an
-    unanswered ping reveals such a failure. The ping's answer is given five times as long, because
-    it queues behind the data of calls, and gRPC's timer runs even while that data moves.
+    There are two timeouts, for two kinds of failure:
+
+    - A host that has vanished acknowledges no packet. The kernel ends the connection after
+      `timeout_s`.
+    - A proxy, or the kernel of a frozen process, still acknowledges every packet, so only an
+      unanswered ping reveals the failure. gRPC waits five times `timeout_s` for the answer,
+      because a healthy peer's answer may queue behind the data of calls.
     """
     return [
         ("grpc.keepalive_time_ms", int(time_s * 1000)),

@@ -174,7 +174,8 @@ def _chunk(view: memoryview) -> WireChunk:
     data = view[:0]
     for field, value in _fields(view):
         if isinstance(value, memoryview):
-            data = value if field == _DATA_OF_PART else data
+            if field == _DATA_OF_PART:
+                data = value
         elif field == _PART:
             part = value
         elif field == _POSITION_IN_PART:
@@ -198,10 +199,11 @@ def _fields(view: memoryview) -> Iterator[tuple[int, int | memoryview]]:
     position, end = 0, len(view)
     while position < end:
         tag, position = _read_varint(view, position)
-        wire_type = tag & 7  # The tag's other bits are the field number.
+        field = tag >> 3
+        wire_type = tag & 7
         if wire_type == _VARINT:
             value, position = _read_varint(view, position)
-            yield tag >> 3, value
+            yield field, value
             continue
         if wire_type == _LENGTH:
             size_bytes, position = _read_varint(view, position)
@@ -212,11 +214,17 @@ def _fields(view: memoryview) -> Iterator[tuple[int, int | memoryview]]:
         if len(content) < size_bytes:
             raise DecodeError("truncated or malformed message")
         position += size_bytes
-        yield tag >> 3, content if wire_type == _LENGTH else int.from_bytes(content, "little")
+        if wire_type == _LENGTH:
+            yield field, content
+        else:
+            yield field, int.from_bytes(content, "little")
 
 
 def _read_varint(view: memoryview, position: int) -> tuple[int, int]:
-    """Returns the protobuf varint that starts at `position`, and the position after it."""
+    """Returns the protobuf varint that starts at `position`, and the position after it.
+
+    Each byte holds seven bits of the value, lowest first. A set top bit means that more follow.
+    """
     value = shift = 0
     while position < len(view) and shift < 64:
         byte = view[position]

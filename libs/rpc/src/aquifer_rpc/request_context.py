@@ -52,9 +52,10 @@ def incoming_trace(metadata: Mapping[str, str]) -> Context:
 def outgoing_metadata(span: trace.Span) -> list[tuple[str, str]]:
     """Returns the headers for a call: its span's trace context, and the current or a new request id.
 
-    Inside `despite_outdated_database` or `audited_by_caller`, the header for that block is added.
+    Within a `despite_outdated_database` or `audited_by_caller` block, a header tells the server so.
     """
     carrier: dict[str, str] = {REQUEST_ID_KEY: REQUEST_ID.get() or new_request_id()}
+    # Without a span, the default (W3C) propagator has nothing to add, so the call is skipped.
     if _propagator is not _W3C or span is not trace.INVALID_SPAN:
         _propagator.inject(carrier, context=trace.set_span_in_context(span))
     if _RECOVERING.get():
@@ -88,9 +89,9 @@ def untraced() -> Iterator[None]:
 
     This is for a client that polls and exports no traces itself.
     """
-    # A trace id and a span id. Neither may be 0, which would make the context invalid.
-    ids = int.from_bytes(os.urandom(16)) | 1, 1
-    unsampled = trace.NonRecordingSpan(trace.SpanContext(*ids, is_remote=False))
+    # The calls inherit "not sampled" from a made-up parent span. An id of 0 would be invalid.
+    trace_id = int.from_bytes(os.urandom(16)) | 1
+    unsampled = trace.NonRecordingSpan(trace.SpanContext(trace_id, span_id=1, is_remote=False))
     with trace.use_span(unsampled):
         yield
 

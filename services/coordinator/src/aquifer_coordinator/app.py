@@ -51,7 +51,9 @@ async def running_server(
     """
     async with AsyncExitStack() as running:
         enter = running.enter_async_context
-        witness, identity = await enter(DatabaseWitness([])), ClusterIdentity(zone=settings.zone)
+        # The witness remembers the database position, to notice lost commits. It has no files here.
+        witness = await enter(DatabaseWitness([]))
+        identity = ClusterIdentity(zone=settings.zone)
         metadata = await enter(
             connect(
                 settings.metadata.endpoints,
@@ -84,15 +86,16 @@ async def running_server(
             producer_id_expiration_ms=settings.producer_id_expiration_ms,
             await_mirror=settings.await_mirror,
         )
+        keeper = None
+        if has_lease_keeper:
+            keeper = LeaseKeeper(lambda claim: store.claim_blocking(*claim))
         ownership = Ownership(
             store,
             ports_of,
-            lambda: _address(settings, server.port),
+            lambda: _address(settings, server.port),  # The port is known once `server` has started.
             options,
             lambda: probe.problem,
-            keeper=LeaseKeeper(lambda claim: store.claim_blocking(*claim))
-            if has_lease_keeper
-            else None,
+            keeper=keeper,
         )
         server: GrpcServer = GrpcServer(
             settings.grpc,

@@ -90,14 +90,18 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
     async def PollLogs(
         self, requests: AsyncIterator[pb.PollLogsRequest], context: object
     ) -> AsyncIterator[pb.PollLogsResponse]:
-        """Answers each `FollowLogs` request that arrives on a stream, and ends the stream after `_STREAM_S`."""
+        """Answers each `FollowLogs` request that arrives on a stream.
+
+        The stream ends after `_STREAM_S`, because only a new stream brings the caller's current
+        token.
+        """
         loop = asyncio.get_running_loop()
         ends_s = loop.time() + _STREAM_S
         if (poll := await anext(requests, None)) is None:
             raise InvalidRequestError("the call has no request")
         while poll is not None:
             yield pb.PollLogsResponse(response=await self.FollowLogs(poll.request, context))
-            poll = None
+            poll = None  # The loop ends unless another request arrives before `ends_s`.
             if loop.time() < ends_s:
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(ends_s):

@@ -44,6 +44,7 @@ class CoordinatorSettings(ServiceSettings):
         if address is not None:
             host, _, port = address.rpartition(":")
             is_port = port.isascii() and port.isdigit() and 0 < int(port) < 2**16
-            if not is_port or host in WILDCARD_HOSTS or "," in host or " " in host:
+            is_list = "," in host or " " in host
+            if not is_port or is_list or host in WILDCARD_HOSTS:
                 raise ValueError("give one host:port at which brokers reach this process")
         return address

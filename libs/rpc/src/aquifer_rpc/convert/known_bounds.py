@@ -50,5 +50,7 @@ def bounds_from_pb(message: pb.KnownBounds) -> KnownBounds:
     known = KnownBounds(
         message.start_offset, message.end_offset, message.leader_epoch, basis, losses
     )
+    if not message.HasField("divergence"):
+        return known
     divergence = Divergence(message.divergence.leader_epoch, message.divergence.end_offset)
-    return known._replace(divergence=divergence) if message.HasField("divergence") else known
+    return known._replace(divergence=divergence)

@@ -32,9 +32,10 @@ def query_with_known_epochs(query: LogQuery, known: Epochs) -> pb.DescribeLog:
 def description_without_known_epochs(
     tip: TopicIdPartition, log: LogDescription | None, known: pb.KnownEpochs
 ) -> pb.LogDescription:
-    """Converts a log's description, omitting its first epochs if they are those that the caller knows.
+    """Converts a log's description, and omits the leader epochs that the caller already knows.
 
-    If the log's epochs do not begin with the known ones, the message has all of them.
+    `known` is the fingerprint of the caller's epochs. If the log's first `known.count` epochs do
+    not have the same fingerprint, no epoch is omitted.
     """
     if log is None or not 0 < known.count <= len(log.leader_epochs):
         return broker_log.log_description_to_pb(tip, log)

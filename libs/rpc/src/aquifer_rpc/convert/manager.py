@@ -43,18 +43,20 @@ def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
         is_linked=config.is_linked,
         remote_log_retention_minutes=config.remote_log_retention_minutes if has_minutes else None,
         remote_log_retention_bytes=config.remote_log_retention_bytes if has_bytes else None,
-        rewrite=RewriteConfig(
-            segment_bytes=config.rewrite.segment_bytes,
-            index_interval_bytes=config.rewrite.index_interval_bytes,
-            file_delete_delay_ms=config.rewrite.file_delete_delay_ms,
-            compact=config.rewrite.compact,
-            delete_retention_ms=config.rewrite.delete_retention_ms,
-            min_cleanable_dirty_ratio=config.rewrite.min_cleanable_dirty_ratio,
-            min_compaction_lag_ms=config.rewrite.min_compaction_lag_ms,
-            max_compaction_lag_ms=config.rewrite.max_compaction_lag_ms,
-        )
-        if config.HasField("rewrite")
-        else None,
+        rewrite=_rewrite_config_from_pb(config.rewrite) if config.HasField("rewrite") else None,
+    )
+
+
+def _rewrite_config_from_pb(config: common.RewriteConfig) -> RewriteConfig:
+    return RewriteConfig(
+        segment_bytes=config.segment_bytes,
+        index_interval_bytes=config.index_interval_bytes,
+        file_delete_delay_ms=config.file_delete_delay_ms,
+        compact=config.compact,
+        delete_retention_ms=config.delete_retention_ms,
+        min_cleanable_dirty_ratio=config.min_cleanable_dirty_ratio,
+        min_compaction_lag_ms=config.min_compaction_lag_ms,
+        max_compaction_lag_ms=config.max_compaction_lag_ms,
     )
 
 

@@ -163,9 +163,11 @@ def segment_event_to_pb(event: SegmentEvent) -> pb.SegmentEvent:
     """Converts a history event. The message omits the segment id, which is in the request."""
     return pb.SegmentEvent(
         sequence=event.sequence,
-        from_state=segment_pb2.REMOTE_LOG_SEGMENT_STATE_UNSPECIFIED
-        if event.from_state is None
-        else segment_state_to_pb(event.from_state),
+        from_state=(
+            segment_pb2.REMOTE_LOG_SEGMENT_STATE_UNSPECIFIED
+            if event.from_state is None
+            else segment_state_to_pb(event.from_state)
+        ),
         to_state=segment_state_to_pb(event.to_state),
         broker_id=event.broker_id,
         leader_epoch=event.leader_epoch,
@@ -176,12 +178,14 @@ def segment_event_to_pb(event: SegmentEvent) -> pb.SegmentEvent:
 
 
 def segment_event_from_pb(message: pb.SegmentEvent, segment_id: RemoteLogSegmentId) -> SegmentEvent:
+    """Converts a history event. The message omits the segment id, so the caller supplies it."""
+    from_state = None
+    if message.from_state != segment_pb2.REMOTE_LOG_SEGMENT_STATE_UNSPECIFIED:
+        from_state = segment_state_from_pb(message.from_state, "from_state")
     return SegmentEvent(
         sequence=message.sequence,
         segment_id=segment_id,
-        from_state=segment_state_from_pb(message.from_state, "from_state")
-        if message.from_state
-        else None,
+        from_state=from_state,
         to_state=segment_state_from_pb(message.to_state, "to_state"),
         broker_id=message.broker_id,
         leader_epoch=message.leader_epoch if message.HasField("leader_epoch") else None,

@@ -30,6 +30,7 @@ def source_range_to_pb(source_range: SourceRange) -> pb.SourceRange:
         max_timestamp_ms=source_range.max_timestamp_ms,
         gaps=map(gap_to_pb, source_range.gaps),
         unknown=not source_range.is_known,
+        # An epoch of -1 means that no leader is known, and is sent as an absent field.
         leader_epoch=source_range.leader_epoch if source_range.leader_epoch >= 0 else None,
         later_epochs=dict(source_range.later_epochs),
     )

@@ -1,4 +1,7 @@
-"""Converts replacements to and from protobuf. In one, a rewritten segment replaces its input segments."""
+"""Converts replacements to and from protobuf.
+
+In a replacement, a rewritten segment (`output`) takes the place of the segments it was made from.
+"""
 
 from aquifer.metadata.v1 import segment_replacement_service_pb2 as pb
 from aquifer_core.capabilities.segment_replacement import Replacement
@@ -19,6 +22,7 @@ def replacement_to_pb(replacement: Replacement) -> pb.Replacement:
 
 def replacement_from_pb(message: pb.Replacement) -> Replacement:
     output = required(message, "output", message.output, "replacement")
+    # `rewrite` is optional for other segments, but the output of a rewrite must have it.
     required(output, "rewrite", output.rewrite, "replacement.output")
     return Replacement(
         output=segment_metadata_from_pb(output, "replacement.output"),

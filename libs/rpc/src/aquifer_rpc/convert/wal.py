@@ -43,7 +43,8 @@ def report_to_pb(report: WalReport, max_files: int = _MAX_REPORTED_FILES) -> pb.
     """
     files, floor = sorted(report.files), report.floor
     if len(files) > max_files:
-        floor = min(floor, files[max_files].epoch - 1)
+        first_omitted = files[max_files]
+        floor = min(floor, first_omitted.epoch - 1)
     return pb.WalReport(
         topic_id_partition=tip_to_pb(report.topic_id_partition),
         leader_epoch=report.leader_epoch,

@@ -19,16 +19,18 @@ _MAX_ADDRESSES: Final = 16
 
 async def resolved(address: str) -> set[str]:
     """Returns each `ip:port` of a `host:port` or `dns:` target, or an empty set if the lookup fails."""
-    host, _, port = address.rpartition("/")[2].removeprefix("dns:").rpartition(":")
-    hosts = []
+    # gRPC accepts `host:port`, `dns:host:port` and `dns://[server]/host:port`.
+    _, _, after_last_slash = address.rpartition("/")
+    host, _, port = after_last_slash.removeprefix("dns:").rpartition(":")
+    ips = []
     try:
-        hosts = [str(ipaddress.ip_address(host.strip("[]")))]
-    except ValueError:
+        ips = [str(ipaddress.ip_address(host.strip("[]")))]
+    except ValueError:  # The host is a name, not an IP address.
         with suppress(OSError, ValueError):
             async with asyncio.timeout(_LOOKUP_S):
                 records = await asyncio.get_running_loop().getaddrinfo(host, None)
-            hosts = [str(record[4][0]) for record in records]
-    return {f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip in hosts}
+            ips = [str(socket_address[0]) for _, _, _, _, socket_address in records]
+    return {f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip in ips}
 
 
 async def own_addresses(listen: str) -> tuple[str, ...]:
@@ -41,8 +43,11 @@ async def own_addresses(listen: str) -> tuple[str, ...]:
     host, _, port = listen.rpartition(":")
     if host in WILDCARD_HOSTS:
         name = f"{socket.gethostname()}:{port}"
-        addresses = [*sorted(await resolved(name)), *(f"{ip}:{port}" for ip in _interfaces())]
-        addresses = [*filter(is_exposed, addresses[:_MAX_ADDRESSES]), name, f"127.0.0.1:{port}"]
+        from_lookup = sorted(await resolved(name))
+        from_interfaces = [f"{ip}:{port}" for ip in _interfaces()]
+        candidates = (from_lookup + from_interfaces)[:_MAX_ADDRESSES]
+        external = filter(is_exposed, candidates)
+        addresses = [*external, name, f"127.0.0.1:{port}"]
     else:
         addresses = [listen, *sorted(await resolved(listen))[:_MAX_ADDRESSES]]
     return tuple(dict.fromkeys(addresses))

@@ -48,7 +48,8 @@ class ConfigProviders:
         """
 
         def provided(placeholder: re.Match[str]) -> str:
-            alias, path, name = placeholder.groups("")
+            """Returns the text that replaces one placeholder."""
+            alias, path, name = placeholder.groups(default="")
             class_name = self._setting(alias, "class")
             if alias not in self._aliases or not class_name:
                 # Only the alias is quoted, because the rest may be part of a password.
@@ -95,6 +96,7 @@ class ConfigProviders:
         location = self._allowed_path(alias, path)
         if class_name == _FILE:
             return _entry_of(location, name, key)
+        # This is the directory provider, for which `name` must be a file directly in `location`.
         if Path(name).name != name:
             raise ValueError("its key is not the name of a file; put folders into the path")
         return decode_edited_text((location / name).read_bytes())
@@ -134,7 +136,13 @@ class ConfigProviders:
 
 
 def _entry_of(file: Path, name: str, key: str) -> str:
-    """Returns the last value of `name` in a properties file, after checking it for the property `key`."""
+    """Returns the value of `name` in a properties file. If the name is repeated, the last one wins.
+
+    `key` is the Kafka property that will receive the value.
+
+    Raises:
+        ValueError: The file lacks `name`, or the value has a likely mistake, such as stray quotes.
+    """
     text = decode_edited_text(file.read_bytes())
     entries = [(line, entry) for line, entry in iter_properties(text) if entry.key == name]
     if not entries:

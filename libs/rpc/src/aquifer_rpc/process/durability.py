@@ -11,7 +11,8 @@ _UNSUPPORTED: Final = (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
 def flush_to_disk(descriptor: int, *, data_only: bool = False) -> None:
     """Makes an open file or directory survive a power failure. Blocks.
 
-    On macOS, `fsync` leaves the data in the drive's cache, so it is used only on file systems that lack `F_FULLFSYNC`.
+    On macOS, `fsync` leaves the data in the drive's cache, so `F_FULLFSYNC` is tried first. Other
+    systems, and file systems that lack `F_FULLFSYNC`, use `fsync` or `fdatasync`.
 
     Args:
         data_only: The file's content and size are enough, without its times.
@@ -27,4 +28,6 @@ def flush_to_disk(descriptor: int, *, data_only: bool = False) -> None:
                 raise
         else:
             return
-    (getattr(os, "fdatasync", os.fsync) if data_only else os.fsync)(descriptor)
+    # macOS has no `fdatasync`.
+    sync = getattr(os, "fdatasync", os.fsync) if data_only else os.fsync
+    sync(descriptor)

@@ -63,17 +63,14 @@ def refuse_unknown_variables(
     """
     known = dict(_variables(settings_type, prefix.upper()))
     mapping_prefixes = tuple(
-        f"{name}{NESTED_DELIMITER}" for name, has_fixed_keys in known.items() if not has_fixed_keys
+        f"{name}{NESTED_DELIMITER}" for name, is_mapping in known.items() if is_mapping
     )
     for name in sorted(environ):
         upper = name.upper()
-        if (
-            not upper.startswith(prefix.upper())
-            or upper in known
-            or upper.startswith(mapping_prefixes)
-        ):
+        if not upper.startswith(prefix.upper()):
             continue
-        if _is_service_link(name, environ):
+        is_setting = upper in known or upper.startswith(mapping_prefixes)
+        if is_setting or _is_service_link(name, environ):
             continue
         similar = difflib.get_close_matches(upper, known, n=1, cutoff=0.5)
         remedy = f"did you mean {similar[0]}?" if similar else "remove it"
@@ -81,17 +78,18 @@ def refuse_unknown_variables(
 
 
 def _is_service_link(name: str, environ: Mapping[str, str]) -> bool:
-    """Whether Kubernetes set the variable for a Service such as `aquifer-storage` or `aquifer-storage-lb`.
+    """Whether Kubernetes set the variable to describe a Service.
 
-    Every Service gets `NAME_SERVICE_HOST`, so a variable counts only if that one exists beside it.
-    A lone `AQUIFER_STORAGE_PORT=7100` is still a mistake.
+    For a Service named `aquifer-storage`, Kubernetes sets `AQUIFER_STORAGE_SERVICE_HOST`,
+    `AQUIFER_STORAGE_PORT` and others. It always sets the first, so `AQUIFER_STORAGE_PORT` without
+    `AQUIFER_STORAGE_SERVICE_HOST` is the user's mistake.
     """
-    services = (
+    service_prefixes = (
         key.removesuffix("SERVICE_HOST") for key in environ if key.endswith("_SERVICE_HOST")
     )
     return any(
-        name.startswith(service) and _SERVICE_LINK.fullmatch(name, len(service))
-        for service in services
+        name.startswith(prefix) and _SERVICE_LINK.fullmatch(name.removeprefix(prefix))
+        for prefix in service_prefixes
     )
 
 
@@ -106,24 +104,26 @@ def suspicious_secrets(settings: BaseModel, prefix: str = "") -> Iterator[str]:
             yield from suspicious_secrets(value, name + NESTED_DELIMITER)
         elif isinstance(value, SecretStr):
             text = value.get_secret_value()
-            padded = "starts or ends with whitespace" if text != text.strip() else None
-            if found := find_quotes_or_comment(text) or padded:
-                yield f"{name} {found}; the value is used exactly as given"
+            problem = find_quotes_or_comment(text)
+            if not problem and text != text.strip():
+                problem = "starts or ends with whitespace"
+            if problem:
+                yield f"{name} {problem}; the value is used exactly as given"
 
 
 def _variables(model: type[BaseModel], prefix: str) -> Iterator[tuple[str, bool]]:
-    """Yields the name of each variable of a settings model, and False with it if it is a mapping.
+    """Yields (variable name, is_mapping) for each field of a settings model and its nested models.
 
-    A mapping accepts any key below its name. Nested models are included.
+    A mapping accepts any key below its name.
     """
     for field_name, field in model.model_fields.items():
         name = prefix + field_name.upper()
-        nested_models = [part for part in _parts(field.annotation) if _is_model(part)]
+        union_members = _parts(field.annotation)
+        nested_models = [member for member in union_members if _is_model(member)]
         is_mapping = any(
-            getattr(part, "__origin__", part) in (dict, Mapping)
-            for part in _parts(field.annotation)
+            getattr(member, "__origin__", member) in (dict, Mapping) for member in union_members
         )
-        yield name, not is_mapping
+        yield name, is_mapping
         for nested_model in nested_models:
             yield from _variables(nested_model, name + NESTED_DELIMITER)
 

@@ -61,20 +61,20 @@ def collecting_at_intervals(interval_s: float = 1.0) -> Iterator[None]:
     loop, usual_thresholds = asyncio.get_running_loop(), gc.get_threshold()
     timer: asyncio.TimerHandle
 
-    def pause(phase: str, _info: dict[str, int]) -> None:
-        if phase == "stop":
+    def raise_threshold(phase: str, _info: dict[str, int]) -> None:
+        if phase == "stop":  # A collection has just ended.
             gc.set_threshold(_BURST_OBJECTS, *usual_thresholds[1:])
 
-    def allow() -> None:
+    def restore_threshold() -> None:
         nonlocal timer
         gc.set_threshold(*usual_thresholds)
-        timer = loop.call_later(interval_s, allow)
+        timer = loop.call_later(interval_s, restore_threshold)
 
-    timer = loop.call_later(interval_s, allow)
-    gc.callbacks.append(pause)
+    timer = loop.call_later(interval_s, restore_threshold)
+    gc.callbacks.append(raise_threshold)
     try:
         yield
     finally:
         timer.cancel()
-        gc.callbacks.remove(pause)
+        gc.callbacks.remove(raise_threshold)
         gc.set_threshold(*usual_thresholds)

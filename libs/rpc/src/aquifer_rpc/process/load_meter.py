@@ -74,14 +74,20 @@ class LoadMeter:
             span_s += samples[-1].seconds
             while span_s - samples[0].seconds >= WINDOW_S:
                 span_s -= samples.popleft().seconds
-            cpu_used_s = sum(sample.cpu_s for sample in samples)
-            overloaded_s = sum(
-                sample.seconds
-                for sample in samples
-                if sample.delay_s > _LATE_S or sample.has_backlog
-            )
-            self.busy = round(min(1.0, max(cpu_used_s, overloaded_s) / max(span_s, WINDOW_S)), 2)
-            self.delay_s = sorted(sample.delay_s for sample in samples)[len(samples) * 9 // 10]
+            self._summarize(samples, span_s)
+
+    def _summarize(self, samples: deque[_Sample], span_s: float) -> None:
+        """Computes `busy` and `delay_s` from samples that together lasted `span_s`."""
+        cpu_used_s = sum(sample.cpu_s for sample in samples)
+        overloaded_s = sum(
+            sample.seconds for sample in samples if sample.delay_s > _LATE_S or sample.has_backlog
+        )
+        busy_s = max(cpu_used_s, overloaded_s)
+        # Until the samples fill the window, the rest of the window counts as idle.
+        busy_share = busy_s / max(span_s, WINDOW_S)
+        self.busy = round(min(1.0, busy_share), 2)
+        delays_s = sorted(sample.delay_s for sample in samples)
+        self.delay_s = delays_s[len(delays_s) * 9 // 10]
 
 
 def _observe_busy(_options: CallbackOptions) -> Iterator[Observation]:

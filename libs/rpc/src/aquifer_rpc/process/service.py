@@ -106,8 +106,8 @@ def own_stop_s(settings: ServiceSettings) -> float:
 def _program_settings[S: ServiceSettings](settings_type: type[S], prefix: str) -> S:
     """Loads the settings, and makes the service listen on its well-known address if possible.
 
-    That address is used only if the service has one, no listen address is configured, and the port
-    is free.
+    The well-known address is used only if the service has one, the environment sets no listen
+    address, and a trial bind shows that the port is free.
     """
     settings = load_settings(settings_type, prefix)
     address = settings_type.well_known_address

@@ -21,9 +21,9 @@ def end_when_silent(
 ) -> None:
     """Makes the kernel probe a socket's peer, and end the connection after four silent intervals.
 
-    The same time also limits how long sent data may stay unacknowledged. Linux applies that limit
-    even to a live peer that only does not read. `may_stall` lifts the limit, and the caller must
-    then bound its own sending.
+    The connection also ends if sent data stays unacknowledged for four intervals. Linux applies
+    this second limit even if the peer is alive and has merely stopped reading. Pass `may_stall` to
+    turn the second limit off. The caller then needs its own timeout for sending.
     """
     limit_ms = 0 if may_stall else (1 + PROBES) * interval_s * 1000
     for level, name, value in (

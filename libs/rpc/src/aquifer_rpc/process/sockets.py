@@ -25,9 +25,12 @@ async def listening_sockets(host: str, port: int, *, backlog: int = 128) -> list
     found = await asyncio.get_running_loop().getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
-    addresses: list[_Address] = list(dict.fromkeys((record[0], record[4]) for record in found))
+    addresses: list[_Address] = list(
+        dict.fromkeys((family, address) for family, _, _, _, address in found)
+    )
     # With port 0, the port chosen for the first address may be taken on another, so try again.
-    for _ in range(0 if port else _FREE_PORT_ATTEMPTS - 1):
+    attempts = _FREE_PORT_ATTEMPTS if port == 0 else 1
+    for _ in range(attempts - 1):  # The last attempt follows the loop, and raises any error.
         try:
             return _bind(addresses, port, backlog)
         except OSError as error:
@@ -46,11 +49,13 @@ def _bind(addresses: list[_Address], port: int, backlog: int) -> list[socket.soc
     with ExitStack() as undo:
         for family, address in addresses:
             try:
+                # `address` is (host, port), and for IPv6 has two more fields.
                 listening = socket.create_server(
                     (address[0], port, *address[2:]), family=family, backlog=backlog
                 )
             except OSError as error:
-                has_others = sockets or (family, address) != addresses[-1]
+                is_last = (family, address) == addresses[-1]
+                has_others = bool(sockets) or not is_last
                 if error.errno in _UNSUPPORTED_ADDRESS and has_others:
                     continue
                 raise

@@ -74,7 +74,7 @@ class SupervisedLoop:
     async def __aenter__(self) -> Self:
         self._last_success_s = time.monotonic()
         _LOOPS.add(self)
-        _FAILURES.add(0, {semconv.LOOP.key: self.name})
+        _FAILURES.add(0, {semconv.LOOP.key: self.name})  # Creates the series before any failure.
         self._task = asyncio.create_task(
             self._run(), name=f"loop {self.name}", context=contextvars.Context()
         )
@@ -101,6 +101,7 @@ class SupervisedLoop:
         while not self._leaving:
             self._wake.clear()
             pause_s = await self._run_once()
+            # Sleep for `pause_s` or until `wake` is called, unless it was called during the run.
             if not self._wake.is_set():
                 timer = asyncio.get_running_loop().call_later(pause_s, self._wake.set)
                 try:

@@ -117,8 +117,10 @@ class WorkerProcesses:
         self._stop_s = stop_s
         self._silence_s = silence_s
         self._last_check_s = time.monotonic()
+        # The deadline of the shutdown, by `time.monotonic`. None until a shutdown begins.
         self._stop_by_s: float | None = None
         self._exit_code = 0
+        # Whether any worker that has exited had lived for `_PROVEN_AFTER_S`.
         self._has_worker_lasted = False
 
     def run(self) -> Heartbeat | int:
@@ -129,6 +131,7 @@ class WorkerProcesses:
                 have ended. The code is 0 only if a signal stopped the workers and all stopped
                 cleanly.
         """
+        # Python writes to this pipe on each signal, which ends `_wait` early.
         wakeup_reader, wakeup_writer = _nonblocking_pipe()
         old_handlers = {number: signal.signal(number, self._note) for number in _SIGNALS}
         old_wakeup_fd = signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
@@ -144,7 +147,7 @@ class WorkerProcesses:
             while not self._is_over():
                 for slot in self._slots_to_start():
                     heartbeat = self._fork(slot)
-                    if heartbeat is not None:
+                    if heartbeat is not None:  # This process is the new worker.
                         return heartbeat
                 self._wait(wakeup_reader)
                 self._reap()
@@ -198,18 +201,19 @@ class WorkerProcesses:
         signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
         parent = os.getpid()
         try:
-            pid = _forked()
-            if pid == 0:
+            pid_or_error = _forked()
+            if pid_or_error == 0:  # This process is the child.
                 _die_with(parent)
                 self._become_worker(beat_reader)
                 return Heartbeat(beat_writer, slot.number, self._ready)
             os.close(beat_writer)
         finally:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
-        if isinstance(pid, OSError):
+        if isinstance(pid_or_error, OSError):
             os.close(beat_reader)
-            self._not_started(slot, pid)
+            self._not_started(slot, pid_or_error)
             return None
+        pid = pid_or_error
         slot.pid, slot.beats = pid, beat_reader
         slot.started_s = slot.last_beat_s = time.monotonic()
         logger.info("worker_started", worker=slot.number, pid=pid)
@@ -248,11 +252,11 @@ class WorkerProcesses:
                     self._on_worker_exit(slot, os.waitstatus_to_exitcode(status))
 
     def _on_worker_exit(self, slot: _Slot, exit_code: int) -> None:
-        """Frees the slot of a worker that has exited, and schedules its restart unless the pool is stopping.
+        """Frees the slot of a worker that has exited, and schedules a restart or stops the pool.
 
-        The pool stops after a configuration error. It also stops if a slot's workers keep exiting
-        with an error, and no worker that has ended so far lived for `_PROVEN_AFTER_S`. A negative
-        `exit_code` means that a signal ended the worker.
+        A restart cannot cure a configuration error, so that stops the pool. So do repeated failures
+        at startup, unless a worker with a long life has shown that the service can run. During a
+        shutdown, nothing is restarted.
         """
         os.close(slot.beats)
         self._ready.record(slot.number, is_ready=False)
@@ -274,13 +278,18 @@ class WorkerProcesses:
             lived_s=round(lived_s, 3),
             restart_in_s=pause_s,
         )
+        exited_with_error = exit_code > 0  # A negative code means that a signal ended the worker.
+        keeps_failing = exited_with_error and slot.failures >= _MAX_FIRST_FAILURES
         if exit_code == _EXIT_CONFIGURATION:
             self._stop(exit_code)
-        elif not self._has_worker_lasted and exit_code > 0 and slot.failures >= _MAX_FIRST_FAILURES:
+        elif keeps_failing and not self._has_worker_lasted:
             self._stop(1)
 
     def _kill_silent(self) -> None:
-        """Kills the workers whose heartbeats have stopped or, during a shutdown, all that are overdue."""
+        """Kills the workers whose heartbeats have stopped.
+
+        During a shutdown, heartbeats are ignored, and all workers are killed at the deadline.
+        """
         now_s = time.monotonic()
         since_last_check_s, self._last_check_s = now_s - self._last_check_s, now_s
         if self._stop_by_s is not None:
@@ -289,8 +298,8 @@ class WorkerProcesses:
             return
         for slot in self._slots:
             if since_last_check_s > self._silence_s / 2:
-                # This process and its workers were suspended, as in a frozen container or a VM
-                # migration.
+                # Checks normally come every tick, so this process and its workers were suspended,
+                # as in a frozen container or a VM migration. That time does not count as silence.
                 slot.last_beat_s = now_s
             silent_s = now_s - slot.last_beat_s
             if slot.pid and silent_s > self._silence_s:
@@ -298,12 +307,16 @@ class WorkerProcesses:
                     "worker_hangs", worker=slot.number, pid=slot.pid, silent_s=round(silent_s, 1)
                 )
                 os.kill(slot.pid, signal.SIGKILL)
-                slot.last_beat_s = now_s  # it takes a while to end, and is reported once
+                # The worker takes a while to end, and the next check must not report it again.
+                slot.last_beat_s = now_s
 
 
 @contextmanager
 def shared_address(listen: str) -> Iterator[str]:
-    """Reserves an address that several processes can listen on, even while none is listening.
+    """Reserves an address on which several workers can listen.
+
+    A socket is bound with SO_REUSEPORT, but does not listen. It holds the port for the length of
+    the block, even while no worker is running.
 
     Args:
         listen: A `host:port`. Port 0 takes a free port.

@@ -27,13 +27,16 @@ def auditing_changes(method: str, behavior: _Unary) -> _Unary:
     def call(
         request: Any, context: grpc.aio.ServicerContext[Any, Any], access: CallAccess | None
     ) -> Awaitable[Any]:
-        # A broker that relays a client's request knows the principal, and audits the change itself.
-        may_relay = access is None or access.is_broker
-        if may_relay and AUDITED_KEY in text_metadata(context.invocation_metadata()):
+        """Runs the handler and audits its changes, unless a broker audits them itself."""
+        # A broker that relays a client's request knows the principal, so it audits the change and
+        # sends the `AUDITED_KEY` header. Without authorization, any caller may be a broker.
+        may_be_broker = access is None or access.is_broker
+        if may_be_broker and AUDITED_KEY in text_metadata(context.invocation_metadata()):
             return behavior(request, context, access)
         peer = context.peer()
 
         def report(changes: list[Change]) -> None:
+            """Attaches the changes to the call's audit event, or else logs them as anonymous."""
             if access is not None:
                 access.changes = changes
                 return

@@ -41,6 +41,16 @@ class _Servicer(health.aio.HealthServicer):
         stalls: Mapping[str, Stall],
         zone: str,
     ) -> None:
+        """Creates the service.
+
+        Args:
+            before_check: Refreshes the overall status. It is awaited before a check of the server
+                or of a gRPC service.
+            troubles: Health entry -> what is wrong with the dependency, or None. The caller keeps
+                this mapping up to date.
+            stalls: Dependency name -> its stall function.
+            zone: The server's availability zone, which is sent in a trailer.
+        """
         super().__init__()
         self._zone = zone
         self._troubles = troubles
@@ -93,13 +103,14 @@ class Readiness:
         stalls: Mapping[str, Stall] | None = None,
         is_process_ready: Callable[[], bool] = lambda: True,
     ) -> None:
+        # Health entry (`dependency:NAME`) -> its latest trouble, or None. `servicer` reads it too.
         self._troubles: dict[str, Trouble | None] = {}
         self._stalls = stalls or {}
         self.servicer = _Servicer(self._announce_overall, self._troubles, self._stalls, zone)
         self.ready = False
         self._is_process_ready = is_process_ready
         self._probers = {name: Prober(probe, probe_deadline_s) for name, probe in probes.items()}
-        self._names: tuple[str, ...] = ()
+        self._names: tuple[str, ...] = ()  # The full names of the gRPC services, set by `begin`.
 
     def is_serving(self) -> bool:
         """Returns the overall status."""

@@ -116,8 +116,8 @@ class GrpcServer:
         self._tls_files: TlsFiles | None = None
         self._server: grpc.aio.Server | None = None
         self._stack = AsyncExitStack()
-        self._fatal: AquiferError | None = None
-        self._ended = asyncio.Event()
+        self._fatal: AquiferError | None = None  # Set by `fail`, and raised by `run_until_signal`.
+        self._ended = asyncio.Event()  # Set by `fail` or by a signal.
 
     def add[ServicerT](
         self, add_to_server: Callable[[ServicerT, grpc.aio.Server], None], servicer: ServicerT
@@ -193,7 +193,7 @@ class GrpcServer:
         logger.info("server_draining", server=self._name)
         if self._before_draining is not None:
             await self._before_draining()
-        await self._stack.aclose()
+        await self._stack.aclose()  # Ends the background loops and the HTTP readiness port.
         await self._readiness.drain()
         self._methods.end_watches()
         if grace_s is None:
@@ -244,8 +244,10 @@ class GrpcServer:
         return _add_port(server, settings.listen, credentials, "grpc.listen")
 
     async def _reload_identities_periodically(self) -> None:
-        """Starts reloading the callers' identities and reporting suppressed audit events, if
-        callers are authorized.
+        """Starts the two loops of a server that authorizes its callers; otherwise does nothing.
+
+        One loop logs how many audit events were dropped in a flood. The other reloads the callers'
+        identities.
         """
         if self._authorizer is not None:
             await self._stack.enter_async_context(reporting_suppressed(self._name))

@@ -82,8 +82,11 @@ class ServedMethods(grpc.GenericRpcHandler):
         self._authorizer = authorizer
         self._guard = guard
         self.service_names: list[str] = []
+        # One timeout for each open watch. `end_watches` ends the watches by expiring them.
         self._watch_timeouts: set[asyncio.Timeout] = set()
+        # The generated handler of each added service, not yet wrapped.
         self._added: list[grpc.GenericRpcHandler] = []
+        # Both are keyed by full method name, and filled on a method's first call.
         self._wrapped_handlers: dict[str, Handler] = {}
         self._open_streams: dict[str, OpenStreams] = {}
         self._draining = False
@@ -157,6 +160,7 @@ class ServedMethods(grpc.GenericRpcHandler):
         caller_must_keep_up = method in READ_WITHOUT_PAUSE
 
         async def drive(request: Any, context: Context, access: CallAccess | None) -> None:
+            """Runs the handler, and writes each of its responses to the caller."""
             answers = behavior(request, context)
             if not hasattr(answers, "__aiter__"):  # The handler writes to the context itself.
                 await answers
@@ -169,19 +173,19 @@ class ServedMethods(grpc.GenericRpcHandler):
                     await stack.enter_async_context(aclosing(answers))
                 before_sending = await stack.enter_async_context(self._rate_limit(method, request))
                 async for answer in answers:
+                    redacted = answer
                     if access is not None:
                         access.check()  # a revoked credential ends its open streams
-                    visible = answer if access is None else access.visible(answer)
-                    if before_sending is not None:
-                        await before_sending(visible)
+                        redacted = access.visible(answer)
+                    if before_sending is not None:  # The caller is a rate-limited read replica.
+                        await before_sending(redacted)
                     try:
-                        for part in split_page(visible, max_bytes):
-                            await (
-                                unless_stalled(write(part)) if caller_must_keep_up else write(part)
-                            )
+                        for part in split_page(redacted, max_bytes):
+                            writing = write(part)
+                            await (unless_stalled(writing) if caller_must_keep_up else writing)
                     except grpc.aio.InternalError:
-                        # The write failed because the caller disconnected; the cancellation follows
-                        # shortly.
+                        # The caller has disconnected, and gRPC is about to cancel this task. Wait
+                        # for that, so that the call is recorded as cancelled and not as failed.
                         await asyncio.sleep(_CANCELLATION_S)
                         raise
 
@@ -249,8 +253,9 @@ class ServedMethods(grpc.GenericRpcHandler):
             RemoteStorageUnavailableError: The call is a watch, and the server is draining.
         """
         endless = method in self._endless_methods
-        remaining_s = context.time_remaining()
-        given_s = remaining_s if remaining_s is not None or endless else self._settings.max_rpc_s
+        given_s = context.time_remaining()
+        if given_s is None and not endless:
+            given_s = self._settings.max_rpc_s
         budget_s = None if given_s is None else self._budget_s(method, given_s)
         if endless and self._draining:
             raise _draining_error()
@@ -261,9 +266,9 @@ class ServedMethods(grpc.GenericRpcHandler):
             async with timeout:
                 return await behavior(request, context, access)
         except TimeoutError as error:
-            if not timeout.expired():
+            if not timeout.expired():  # The error comes from a timeout inside the handler.
                 raise
-            if endless and self._draining:
+            if endless and self._draining:  # `end_watches` has expired the timeout.
                 raise _draining_error() from None
             raise _deadline_error(method, budget_s, error) from error
         finally:
@@ -285,7 +290,10 @@ class ServedMethods(grpc.GenericRpcHandler):
         open_streams = self._open_streams[method] = OpenStreams(method)
         behavior = _limited(behavior, method, handler, open_streams)
         if self._authorizer is not None and not streams_requests:
-            behavior, streams_requests = _with_deferred_request(behavior), True
+            # gRPC would read and decode a single request before the caller is authorized. So the
+            # RPC is registered as a stream of requests, and the wrapper reads the request later.
+            behavior = _with_deferred_request(behavior)
+            streams_requests = True
 
         async def serve(request: Any, context: Context) -> Any:
             return await self._serve(method, context, behavior, request)
@@ -309,13 +317,13 @@ def _guarded(method: str, request: Any, context: Context, access: CallAccess | N
 
 
 def _limited(behavior: Behavior, method: str, handler: Handler, streams: OpenStreams) -> Behavior:
-    """Wraps `behavior` in the limits that all methods share. They apply only to authorized calls.
+    """Wraps `behavior` in the limits that all methods share. They are checked after authorization.
 
-    The limits bound the elements in a request, the open streams of the method, and the wait for a
-    streamed request.
+    Every call has a limit on the list elements in its request. A streaming call also counts
+    against the method's open `streams`. An upload fails if its next request is too long in coming.
     """
-    # Reflection is exempt from the wait limit, because a tool keeps that stream open while its
-    # user thinks.
+    # gRPC's reflection does not count as an upload, because a tool keeps that stream open while
+    # its user thinks.
     is_upload = handler.request_streaming and not method.startswith("/grpc.")
 
     def unary(request: Any, context: Context, access: CallAccess | None) -> Any:
@@ -324,22 +332,29 @@ def _limited(behavior: Behavior, method: str, handler: Handler, streams: OpenStr
 
     async def streaming(request: Any, context: Context, access: CallAccess | None) -> Any:
         with streams.one_more():
-            return await unary(TimelyRequests(request) if is_upload else request, context, access)
+            if is_upload:
+                request = TimelyRequests(request)
+            return await unary(request, context, access)
 
     return streaming if handler.request_streaming or handler.response_streaming else unary
 
 
 def _with_deferred_request(behavior: Behavior) -> Behavior:
-    """Wraps the behavior of an RPC with one request, so that it reads the request itself, as a stream.
+    """Wraps an RPC with a single request, so that the request is read only after authorization.
 
-    Otherwise gRPC would wait for the request and decode it before the caller is authorized. A
-    stream of one request is the same on the wire. The response is redacted for the caller.
+    gRPC would wait for a single request and decode it before the caller is authorized. So the
+    wrapper is registered as taking a stream of requests, which is the same on the wire, and reads
+    the one request itself. It also redacts the response for the caller.
     """
 
     async def read_then_call(_stream: Any, context: Context, access: CallAccess | None) -> Any:
+        """Reads the call's one request, runs `behavior`, and returns the redacted response."""
         assert access is not None
         try:
-            request = await (_public_request(context) if access.rule.public else context.read())
+            if access.rule.public:  # The RPC needs no credentials, so stricter limits apply.
+                request = await _public_request(context)
+            else:
+                request = await context.read()
         except DecodeError:
             raise InvalidRequestError("the request is not a valid message of this RPC") from None
         if request is grpc.aio.EOF:

@@ -61,15 +61,16 @@ class Prober:
         self._spacing_s = deadline_s * _SPACING_SHARE
         self._max_calls = _MAX_OVERLAPPING if isinstance(probe, OverlappingProbe) else 1
         self._tasks = TaskOwner()
+        # Call -> its start time. A call stays here after it ends, until its result is collected.
         self._started_s: dict[asyncio.Task[Verdict | None], float] = {}
+        # The latest start time among the calls that have succeeded.
         self._last_success_started_s = -math.inf
-        self._verdict = Verdict()
+        self._verdict = Verdict()  # The result of the previous `check`.
 
     async def check(self) -> Verdict:
         """Returns the verdict of the next call that ends, or a SILENT verdict after the deadline.
 
-        If a wait takes longer than it should, the excess does not count towards the deadline,
-        because this process was then paused or short of CPU.
+        If the dependency answers other requests meanwhile, that can also count as a success.
         """
         begun_s, left_s = time.monotonic(), self._deadline_s
         verdict = None
@@ -80,6 +81,8 @@ class Prober:
             self._call_if_due()
             wait_s, waiting_from_s = min(left_s, self._spacing_s), time.monotonic()
             await asyncio.wait(self._started_s, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+            # A wait longer than `wait_s` means that this process was paused or short of CPU. The
+            # dependency is not to blame, so the excess does not count towards the deadline.
             left_s -= min(wait_s, time.monotonic() - waiting_from_s)
             verdict = self._answer() or self._sign_of_work(begun_s)
         self._verdict = verdict
@@ -98,6 +101,7 @@ class Prober:
 
     async def _call(self) -> Verdict | None:
         """Calls the probe and returns its verdict, or None if the call timed out."""
+        # An overlapping call may outlast the deadline, until a new call needs its place.
         timeout = asyncio.timeout(max(self._deadline_s, self._max_calls * self._spacing_s))
         try:
             async with timeout:
@@ -109,18 +113,17 @@ class Prober:
     def _answer(self) -> Verdict | None:
         """Removes the calls that have ended, and returns the newest verdict among them, if any.
 
-        A failure is ignored if its call began before the last successful call did.
+        A failure is ignored as outdated if a call that began later has already succeeded.
         """
         newest = None
         for task in [task for task in self._started_s if task.done()]:
             started_s = self._started_s.pop(task)
-            if task.cancelled() or (verdict := task.result()) is None:
+            verdict = None if task.cancelled() else task.result()
+            if verdict is None:  # The call was cancelled or timed out.
                 continue
             if verdict.trouble is None:
-                self._last_success_started_s, newest = (
-                    max(self._last_success_started_s, started_s),
-                    verdict,
-                )
+                self._last_success_started_s = max(self._last_success_started_s, started_s)
+                newest = verdict
             elif started_s >= self._last_success_started_s:
                 newest = verdict
         return newest
@@ -128,9 +131,10 @@ class Prober:
     def _sign_of_work(self, since_s: float) -> Verdict | None:
         """Returns a good verdict if the dependency has answered other requests since `since_s`, else None.
 
-        Such answers stand in for a probe that is slow, but do not overrule one that last failed
-        with an error.
+        The probe may be queued behind those requests, so their answers count as a success. They do
+        not count if the previous check ended with an error (FAILING).
         """
         probe = self._probe
-        is_busy = isinstance(probe, OverlappingProbe) and probe.last_answer_s() > since_s
-        return Verdict() if is_busy and self._verdict.trouble is not Trouble.FAILING else None
+        has_answered = isinstance(probe, OverlappingProbe) and probe.last_answer_s() > since_s
+        was_failing = self._verdict.trouble is Trouble.FAILING
+        return Verdict() if has_answered and not was_failing else None

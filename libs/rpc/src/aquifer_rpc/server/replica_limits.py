@@ -60,8 +60,8 @@ class ReadReplicaLimits:
         self._rate = settings.replica_max_bytes_per_second
         self._all_bytes = TokenBucket(self._rate, now_s=now_s)
         self._other_bytes = TokenBucket(self._rate, now_s=now_s)
-        self._queue = asyncio.Lock()
-        self._queued_bytes = 0
+        self._queue = asyncio.Lock()  # Reads of records wait here, in order, for the rate.
+        self._queued_bytes = 0  # The bytes that the waiting reads will reserve.
 
     @asynccontextmanager
     async def admitted(self, method: str) -> AsyncIterator[None]:
@@ -95,7 +95,7 @@ class ReadReplicaLimits:
             yield self.sending
             return
         unused_bytes = max(0, request.max_bytes)
-        if hasattr(request, "metadata"):
+        if hasattr(request, "metadata"):  # A read of one segment cannot exceed the segment's size.
             unused_bytes = min(unused_bytes, max(0, request.metadata.segment_size_bytes))
         await self._reserve(unused_bytes)
 
@@ -108,7 +108,7 @@ class ReadReplicaLimits:
         try:
             yield count
         finally:
-            self._all_bytes.take(-unused_bytes)
+            self._all_bytes.take(-unused_bytes)  # A negative amount is a refund.
 
     async def sending(self, message: Any) -> None:
         """Waits until the rate allows a message of a stream without records."""
@@ -134,6 +134,7 @@ class ReadReplicaLimits:
         self._queued_bytes += size_bytes
         try:
             async with self._queue:
+                # Sleep in short steps, because a refund from an earlier read can shorten the wait.
                 while delay_s := self._all_bytes.delay_s():  # noqa: ASYNC110
                     await asyncio.sleep(min(delay_s, _RECHECK_S))
                 self._all_bytes.take(size_bytes)

@@ -47,14 +47,16 @@ def _count(message: Any, limit: int) -> int:
     count = 0
     for field in _fields_with_lists(message.DESCRIPTOR):
         value = getattr(message, field.name)
-        if not field.is_repeated:
-            count += _count(value, limit - count) if message.HasField(field.name) else 0
+        if not field.is_repeated:  # The field is a nested message that contains lists.
+            if message.HasField(field.name):
+                count += _count(value, limit - count)
             continue
         count += len(value)
         element_type = field.message_type
         if element_type is not None and _fields_with_lists(element_type):
             is_map = element_type.GetOptions().map_entry
-            for element in value.values() if is_map else value:
+            elements = value.values() if is_map else value
+            for element in elements:
                 if count > limit:
                     break
                 count += _count(element, limit - count)

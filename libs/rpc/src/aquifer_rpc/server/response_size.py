@@ -35,8 +35,9 @@ def split_page(response: Any, max_bytes: int) -> Iterator[Any]:
     already serialized. Any other response is yielded unchanged.
     """
     fields = response.DESCRIPTOR.fields if isinstance(response, Message) else ()
-    is_indivisible = len(fields) != 1 or not fields[0].is_repeated or fields[0].message_type is None
-    if is_indivisible:
+    is_one_list = len(fields) == 1 and fields[0].is_repeated
+    is_list_of_messages = is_one_list and fields[0].message_type is not None
+    if not is_list_of_messages:
         yield response
         return
     encoded, name = response.SerializeToString(), fields[0].name
@@ -44,7 +45,7 @@ def split_page(response: Any, max_bytes: int) -> Iterator[Any]:
     if len(encoded) <= max_bytes or len(entries) == 1:
         yield encoded
         return
-    del encoded
+    del encoded  # Frees the oversized buffer before the halves are serialized.
     middle = len(entries) // 2
     for half in (entries[:middle], entries[middle:]):
         yield from split_page(type(response)(**{name: half}), max_bytes)

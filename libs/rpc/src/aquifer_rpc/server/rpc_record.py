@@ -111,6 +111,7 @@ class RpcRecord:
                 semconv.PEER_ADDRESS.key: self._peer,
             },
         )
+        # The span becomes the current one, and `__exit__` undoes that with the token.
         self._token = None
         if self._span is not trace.INVALID_SPAN:
             self._token = otel_context.attach(trace.set_span_in_context(self._span))

@@ -39,7 +39,7 @@ class ForgettingReader(PeriodicExportingMetricReader):
             return
         # A data point has the same attributes object as the state that it came from, so the
         # object's id identifies the series.
-        kept = {
+        exported_ids = {
             id(point.attributes)
             for resource in exported.resource_metrics
             for scope in resource.scope_metrics
@@ -48,11 +48,12 @@ class ForgettingReader(PeriodicExportingMetricReader):
         }
         consumer: Any = self.provider._measurement_consumer
         with consumer._lock:
+            # The SDK has a "match" for each view of an instrument, which holds the series' states.
             instruments = consumer._reader_storages[self]._instrument_view_instrument_matches
             for instrument, matches in instruments.copy().items():
-                if isinstance(instrument, Asynchronous):
+                if isinstance(instrument, Asynchronous):  # The SDK's term for observable.
                     for match in matches:
-                        _drop_others(match._attributes_aggregation, kept)
+                        _drop_others(match._attributes_aggregation, exported_ids)
 
 
 def _drop_others(states: dict[object, Any], kept: set[int]) -> None:

@@ -32,7 +32,10 @@ class FindingsGauge:
 
 
 def _observe(_options: CallbackOptions) -> list[Observation]:
-    # A process can have several gauges, and of equal series only the last would count.
+    """Returns the number of findings by code and severity, summed over this process's gauges.
+
+    Without the sum, the SDK would keep only the last of two observations with equal attributes.
+    """
     totals = Counter[tuple[str, Severity]]()
     for gauge in list(_GAUGES):
         totals.update(gauge.counts)

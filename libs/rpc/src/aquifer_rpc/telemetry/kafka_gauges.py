@@ -54,8 +54,9 @@ class KafkaGauges:
 
         Args:
             brokers: Yields each broker's last report.
-            revisions: Returns a value that stays equal until a report changes, or becomes older
-                than the given number of milliseconds.
+            revisions: Returns a fingerprint of the stored reports, so that unchanged reports are
+                not read again. The fingerprint changes when a report changes, and when a report's
+                age passes the argument, in milliseconds.
             watch_refusal: Returns why this process refuses watches, or an empty string.
         """
         self._revisions = revisions
@@ -71,6 +72,7 @@ class KafkaGauges:
 
     async def record(self) -> None:
         """Updates the gauges. The reports are read again only if one has changed."""
+        # Without a way to detect changes, a new object forces a read, since it equals nothing.
         revisions = await self._revisions(reports.SILENT_MS) if self._revisions else object()
         if revisions != self._last_revisions:
             await self._read_reports()
@@ -92,16 +94,20 @@ class KafkaGauges:
             }
         )
         self.values = values
+        # A plugin that reports no level is taken to be of the previous release.
         self.levels = {
             (cluster_id, broker.report.broker_id): broker.report.level or previous_release.LEVEL
             for cluster_id, brokers in clusters.items()
             for broker in brokers
         }
         self.callers = [
-            Replica("broker", name, unreachable=callees_from_pb(broker.report.unreachable))
+            Replica(
+                "broker",
+                reports.broker_name(cluster_id, broker.report.broker_id),
+                unreachable=callees_from_pb(broker.report.unreachable),
+            )
             for cluster_id, brokers in clusters.items()
             for broker in filter(reports.is_reporting, brokers)
-            for name in [reports.broker_name(cluster_id, broker.report.broker_id)]
         ]
 
 
@@ -110,6 +116,7 @@ def _measure(brokers: Sequence[reports.ReportedBroker], values: _Values) -> Iter
     cluster_id = brokers[0].report.cluster_id
     lag_bytes, lag_ms, failing = (values[metric] for metric in _METRICS)
     yield from map(reports.silence_finding, reports.missed_brokers(brokers))
+    # Each task has a series even without failures. `Counter.update` adds to the counts.
     failing.update({(cluster_id, task): 0 for task in _TASKS.values()})
     for broker in filter(reports.is_reporting, brokers):
         yield from reports.plugin_findings(broker)

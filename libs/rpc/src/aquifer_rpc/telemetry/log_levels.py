@@ -61,9 +61,9 @@ class LogLevels:
             if name.startswith("aquifer_") and name != _AUDIT and hasattr(module, "logger")
         ]
         with self._lock:
-            names = {
-                ancestor for name in (ROOT, *modules, *self._thresholds) for ancestor in _path(name)
-            }
+            names: set[str] = set()
+            for logger_name in (ROOT, *modules, *self._thresholds):
+                names.update(_path(logger_name))  # The logger and its parent packages.
             return {name: self._level_of(name) for name in sorted(names)}
 
     def change(self, name: str, level: int | None) -> None:

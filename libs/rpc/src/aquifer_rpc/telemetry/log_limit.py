@@ -34,7 +34,8 @@ class FailureLogLimit:
     ) -> structlog.typing.EventDict:
         """Returns the event if it may be written, and otherwise counts it and raises `DropEvent`."""
         is_failure = event.get("error") or event.get("exc_info") or event.get("client")
-        if level == "critical" or not is_failure or event.get("event") == "audit":
+        is_exempt = level == "critical" or event.get("event") == "audit"
+        if is_exempt or not is_failure:
             return event
         kind = tuple(str(event.get(field)) for field in _KIND_FIELDS)
         with self._lock:
@@ -42,7 +43,7 @@ class FailureLogLimit:
                 self._buckets[kind] = TokenBucket(
                     1 / _INTERVAL_S, burst_s=_BURST_LINES * _INTERVAL_S, now_s=self._now_s
                 )
-            if self._buckets[kind].delay_s():
+            if self._buckets[kind].delay_s():  # This kind has used up its lines for the moment.
                 self._suppressed[kind] = self._suppressed.get(kind, 0) + 1
                 raise structlog.DropEvent
             self._buckets[kind].take(1)
@@ -65,6 +66,7 @@ class LibraryLogLimit(logging.Filter):
         """Returns whether to write the record. If so, it gets the number of records dropped before it."""
         if record.levelno < logging.WARNING:
             return True
+        # The limit takes structlog events, so make a failure whose kind is the line of source.
         stand_in_event = {"event": f"{record.pathname}:{record.lineno}", "error": True}
         try:
             event = self._limit(None, record.levelname.lower(), stand_in_event)

@@ -111,8 +111,8 @@ def _traceback(exc_info: ExcInfo) -> str:
     parts = []
     for part in traceback.format_exception(*exc_info):
         text = _cut(part.removesuffix("\n"))
-        # Only Python's own parts, the frames and the texts between chained exceptions, keep their
-        # line breaks.
+        # Two kinds of part keep their line breaks, because Python writes them: a stack frame, and
+        # the text between chained exceptions. In an exception group, lines are prefixed with "|".
         is_layout = text.lstrip(" |").startswith(('File "', "\n"))
         parts.append(escaped_lines(text) if is_layout else escaped(text))
     return "\n".join(parts)

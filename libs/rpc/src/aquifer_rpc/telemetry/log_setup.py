@@ -69,9 +69,17 @@ def configure_logging(
     if worker is not None:
         common_processors.append(_adder_of("worker", worker))
     rendering = renderers(settings.format, colors=bool(sys.stderr and sys.stderr.isatty()))
-    # Aquifer's own lines bypass the `logging` module, which would cost more than all the rest of
-    # writing a line. Only the libraries' lines go through the handler below.
-    processors = [*common_processors, *rendering]
+    _configure_own_lines([*common_processors, *rendering])
+    _configure_library_lines(common_processors, rendering, level)
+    _log_uncaught()
+
+
+def _configure_own_lines(processors: list[structlog.typing.Processor]) -> None:
+    """Makes structlog write Aquifer's own lines straight to the stream, and limit repeated failures.
+
+    These lines bypass the `logging` module, which would cost more than all the rest of writing a
+    line.
+    """
     stream = LogStream(sys.stderr or sys.stdout, lambda lines: _lines_lost(processors, lines))
     structlog.configure(
         processors=[_unless_debugging(FailureLogLimit()), *processors],
@@ -79,6 +87,17 @@ def configure_logging(
         logger_factory=partial(_Output, cast(TextIO, stream)),
         cache_logger_on_first_use=True,
     )
+
+
+def _configure_library_lines(
+    common_processors: list[structlog.typing.Processor],
+    rendering: list[structlog.typing.Processor],
+    level: int,
+) -> None:
+    """Makes the `logging` module write libraries' lines in the same format as Aquifer's own.
+
+    Repeated warnings and errors are limited, unless the configured `level` is debug.
+    """
     formatter = structlog.stdlib.ProcessorFormatter(
         foreign_pre_chain=[*common_processors, structlog.stdlib.ExtraAdder()],
         processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *rendering],
@@ -91,7 +110,6 @@ def configure_logging(
         handler.addFilter(LibraryLogLimit())
     logging.getLogger().handlers[:] = [handler]
     logging.getLogger(_GRPC_CORE).addFilter(_is_news)
-    _log_uncaught()
 
 
 def add_trace_context(

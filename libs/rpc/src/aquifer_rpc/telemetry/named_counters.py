@@ -46,14 +46,17 @@ class NamedCounter:
         max_series: int = METRIC_TOPICS.most,
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Create only one for each meter and metric, because the SDK ignores the callback of a second."""
+        """Registers the counter with `meter`.
+
+        Create only one counter for each meter and metric, because the SDK ignores a second one.
+        """
         self._keys = [attribute.key for attribute in metric.attributes]
         self._max_series = max_series
         self._now_s = now_s
-        self._series: dict[tuple[str, ...], _Series] = {}
+        self._series: dict[tuple[str, ...], _Series] = {}  # By the values of the attributes.
         meter.create_observable_counter(**metric.arguments, callbacks=[self._observe])
         if metric.attributes == (semconv.TOPIC,):
-            _TOPIC_COUNTERS.add(self)
+            _TOPIC_COUNTERS.add(self)  # Lets `end_topic_series` end a deleted topic's series.
 
     def add(self, amount: float, *values: str) -> None:
         """Counts under the values of the metric's attributes, in their order."""
@@ -77,7 +80,8 @@ class NamedCounter:
         """Returns each series' total for an export, and removes those unchanged for `IDLE_S`."""
         now_s, observations = self._now_s(), []
         for values, series in self._series.copy().items():
-            if (total := series.total) != series.exported:
+            total = series.total  # Read once, because another thread may be adding to it.
+            if total != series.exported:
                 series.exported, series.changed_s = total, now_s
             if now_s - series.changed_s < IDLE_S:
                 observations.append(Observation(total, series.attributes))

@@ -29,7 +29,7 @@ def span_exporter(to: Destination) -> SpanExporter:
     Raises:
         InvalidConfigurationError: A TLS file is unreadable, or the files do not match.
     """
-    files = _files(to)
+    files = _files(to)  # For HTTP, this only validates the TLS files.
     if not to.is_grpc:
         from opentelemetry.exporter.otlp.proto.http import trace_exporter  # noqa: PLC0415 - slow
 
@@ -52,7 +52,7 @@ def metric_exporter(to: Destination) -> MetricExporter:
     Raises:
         InvalidConfigurationError: A TLS file is unreadable, or the files do not match.
     """
-    files = _files(to)
+    files = _files(to)  # For HTTP, this only validates the TLS files.
     if not to.is_grpc:
         from opentelemetry.exporter.otlp.proto.http import metric_exporter  # noqa: PLC0415 - slow
 
@@ -76,10 +76,14 @@ def _is_plain(to: Destination) -> bool:
 
 def _files(to: Destination) -> TlsFiles | None:
     """Returns the TLS files that the `OTEL_*` variables name, or None for plaintext or if none is set."""
-    authorities, certificates, key = (
-        Path(path) if (path := variable(otlp_name(to.signal, option))) else None
-        for option in ("CERTIFICATE", "CLIENT_CERTIFICATE", "CLIENT_KEY")
-    )
+
+    def path_of(option: str) -> Path | None:
+        value = variable(otlp_name(to.signal, option))
+        return Path(value) if value else None
+
+    authorities = path_of("CERTIFICATE")
+    certificates = path_of("CLIENT_CERTIFICATE")
+    key = path_of("CLIENT_KEY")
     if _is_plain(to) or not (authorities or certificates):
         return None
     return TlsFiles(

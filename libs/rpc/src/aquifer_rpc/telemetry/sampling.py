@@ -104,17 +104,16 @@ class WorkSampler(Sampler):
     ) -> SamplingResult:
         """Decides whether a new span is exported, dropped, or only recorded because it is routine.
 
-        A span inherits its parent's decision, unless the parent is remote and the rule does not
-        follow parents. A span that starts a trace is chosen by the rule's ratio, and may then still
-        be routine.
+        A span normally inherits its parent's decision. If there is no parent, or the rule ignores
+        a remote parent, the rule's ratio decides. A span that passes the ratio but is routine gets
+        RECORD_ONLY, so that it is exported only if it fails.
         """
         parent = trace.get_current_span(parent_context)
         parent_span_context = parent.get_span_context()
+        ignores_parent = parent_span_context.is_remote and not self.rule.follows_parent
         if is_routine(parent):
             decision = Decision.RECORD_ONLY
-        elif parent_span_context.is_valid and (
-            self.rule.follows_parent or not parent_span_context.is_remote
-        ):
+        elif parent_span_context.is_valid and not ignores_parent:
             decision = (
                 Decision.RECORD_AND_SAMPLE
                 if parent_span_context.trace_flags.sampled

@@ -62,7 +62,7 @@ def telemetry(
             meters.get_meter("aquifer_rpc").create_observable_gauge(
                 **semconv.PROCESS_UP.arguments, callbacks=[lambda _: [metrics.Observation(1)]]
             )
-            start_at_zero()
+            start_at_zero()  # Makes the error counters appear as 0 before their first error.
             stack.callback(
                 _run_with_timeout, lambda: meters.shutdown(timeout_s * 1000), timeout_s, "metrics"
             )
@@ -72,6 +72,7 @@ def telemetry(
             )
             trace.set_tracer_provider(traces)
             stack.callback(_run_with_timeout, traces.shutdown, timeout_s, "traces")
+            # The main task's calls are traced, unlike the routine calls of background loops.
             stack.enter_context(sampling.foreground())
         yield
 
@@ -89,13 +90,15 @@ def instance_id_in_environment() -> str:
 def _configure_propagators() -> None:
     """Sets the formats for passing traces on from `OTEL_PROPAGATORS`, skipping any that is not installed.
 
-    `opentelemetry.propagate` is not used for this, because its import fails on such a name.
+    `opentelemetry.propagate` is not used, because importing it fails if the variable names a
+    format that is not installed. The name `none` selects no format, which turns propagation off.
     """
     requested = variables.variable("OTEL_PROPAGATORS").lower().replace(",", " ").split()
     if not requested:
         return
     installed = entry_points(group="opentelemetry_propagator")
-    if set(requested) - installed.names - {"none"}:
+    unknown = set(requested) - installed.names - {"none"}
+    if unknown:
         variables.ignore("OTEL_PROPAGATORS", ", ".join([*sorted(installed.names), "none"]))
     propagators = [
         installed[name].load()() for name in dict.fromkeys(requested) if name in installed.names
@@ -191,7 +194,7 @@ def _meter_provider(
         resource=resource, metric_readers=readers, views=[durations], shutdown_on_exit=False
     )
     for reader in readers:
-        reader.provider = provider
+        reader.provider = provider  # Lets the reader free the provider's state of ended series.
     return provider
 
 

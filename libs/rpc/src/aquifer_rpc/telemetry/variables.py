@@ -80,9 +80,9 @@ def setting(settings: TelemetrySettings, field: str, name: str, *, scale: int = 
 def exporters(settings: TelemetrySettings, signal: Signal) -> set[str]:
     """Returns the names of a signal's exporters, out of `otlp` and `console`.
 
-    The set is empty if nothing is configured, or if `none` or `OTEL_SDK_DISABLED` turns the signal
-    off. Otherwise, Aquifer's own endpoint always adds `otlp`, and an endpoint variable adds it if
-    no exporter is named.
+    The names come from `OTEL_TRACES_EXPORTER` or `OTEL_METRICS_EXPORTER`. A configured endpoint can
+    add `otlp`. The set is empty if nothing is configured, or if `none` or `OTEL_SDK_DISABLED` turns
+    the signal off.
     """
     name = f"OTEL_{signal}_EXPORTER"
     requested = {part.strip() for part in variable(name).lower().split(",")} - {""}
@@ -91,9 +91,9 @@ def exporters(settings: TelemetrySettings, signal: Signal) -> set[str]:
     supported = requested & {"otlp", "console"}
     if supported != requested:
         ignore(name, "otlp, console or none")
-    if settings.otlp_endpoint is not None or (
-        not supported and variable(otlp_name(signal, "ENDPOINT"))
-    ):
+    # Aquifer's own endpoint always implies `otlp`. An `OTEL_*` endpoint does only as a default.
+    defaults_to_otlp = not supported and bool(variable(otlp_name(signal, "ENDPOINT")))
+    if settings.otlp_endpoint is not None or defaults_to_otlp:
         supported.add("otlp")
     return supported
 
@@ -106,9 +106,8 @@ def destination(settings: TelemetrySettings, signal: Signal) -> Destination | No
     Raises:
         InvalidConfigurationError: Aquifer's own endpoint is not a URL with a port.
     """
-    timeout_s = (
-        setting(settings, "export_timeout_s", otlp_name(signal, "TIMEOUT"), scale=1000) / 1000
-    )
+    timeout_ms = setting(settings, "export_timeout_s", otlp_name(signal, "TIMEOUT"), scale=1000)
+    timeout_s = timeout_ms / 1000
     if (url := settings.otlp_endpoint) is not None:
         if not _is_url(url) or not urlsplit(url).port:
             raise InvalidConfigurationError(
@@ -116,16 +115,22 @@ def destination(settings: TelemetrySettings, signal: Signal) -> Destination | No
                 metadata={"key": "telemetry.otlp_endpoint"},
             )
         return Destination(signal=signal, url=url, is_grpc=True, timeout_s=timeout_s)
+    return _destination_from_variables(signal, timeout_s)
+
+
+def _destination_from_variables(signal: Signal, timeout_s: float) -> Destination | None:
+    """Returns the receiver that the `OTEL_*` variables name, or None if its endpoint is not a URL."""
     protocol = variable(otlp_name(signal, "PROTOCOL")).lower() or "grpc"
     if protocol not in _DEFAULT_ENDPOINTS:
         ignore(otlp_name(signal, "PROTOCOL"), "grpc or http/protobuf")
         protocol = "http/protobuf" if protocol.startswith("http") else "grpc"
     endpoint_variable = otlp_name(signal, "ENDPOINT")
     url = variable(endpoint_variable) or _DEFAULT_ENDPOINTS[protocol]
+    is_general_endpoint = signal not in endpoint_variable  # The variable is not the signal's own.
     if protocol == "grpc" and "://" not in url:
         insecure = variable(otlp_name(signal, "INSECURE")).lower() == "true"
         url = f"{'http' if insecure else 'https'}://{url}"
-    elif protocol != "grpc" and signal not in endpoint_variable:
+    elif protocol != "grpc" and is_general_endpoint:
         # Over HTTP, the general endpoint is a base URL. A signal's own endpoint is used as it is.
         url = f"{url.rstrip('/')}/v1/{signal.lower()}"
     if not _is_url(url):

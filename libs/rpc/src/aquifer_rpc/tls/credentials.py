@@ -14,6 +14,7 @@ def server_credentials(files: TlsFiles) -> grpc.ServerCredentials:
     in_use = files.material
 
     def fetch() -> grpc.ServerCertificateConfiguration | None:
+        """Returns the new configuration for gRPC, or None if the files have not changed."""
         nonlocal in_use
         newest = files.material
         if newest is in_use:

@@ -58,6 +58,7 @@ class ReloadingChannel(grpc.aio.Channel):
         self._files = files
         self._material = files.current()
         self._connection = self._new_connection()
+        # The task that will close a retired connection -> that connection.
         self._retired: dict[asyncio.Task[None], _Connection] = {}
         self._closed = False
 
@@ -80,6 +81,7 @@ class ReloadingChannel(grpc.aio.Channel):
         """Closes the current and the retired connections. Calls in progress fail after `grace`."""
         self._closed = True
         retired, self._retired = self._retired, {}
+        # These tasks would wait for the calls to end, so the connections are closed here instead.
         for task in retired:
             task.cancel()
         if retired:
@@ -149,10 +151,12 @@ class _Callable:
     def __init__(
         self, owner: ReloadingChannel, shape: str, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> None:
+        """`shape` names the channel's factory, such as "unary_unary", which takes the arguments."""
         self._owner: Final = owner
         self._shape: Final = shape
         self._args: Final = args
         self._kwargs: Final = kwargs
+        # The connection of the previous call, and gRPC's callable for the method on it.
         self._connection: _Connection | None = None
         self._inner: Any = None
 

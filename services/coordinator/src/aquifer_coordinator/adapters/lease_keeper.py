@@ -42,8 +42,8 @@ class LeaseKeeper:
         """`renew` blocks, and must not use the event loop."""
         self._renew = renew
         self._now_s = now_s
-        self._last: tuple[Claim, float] | None = None
-        self._renewed_s = -_OVERDUE_S
+        self._last: tuple[Claim, float] | None = None  # The event loop's last claim, and its time.
+        self._renewed_s = -_OVERDUE_S  # When the thread last repeated a claim.
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, name="lease keeper", daemon=True)
 
@@ -61,12 +61,17 @@ class LeaseKeeper:
         self._last = None if claim is None else (claim, self._now_s())
 
     def check(self) -> None:
-        """Repeats the last claim if a renewal is overdue, unless the event loop has been stuck for `STUCK_S`."""
+        """Repeats the event loop's last claim if a renewal is overdue.
+
+        An event loop that has been stuck for `STUCK_S` gets no help, so that a standby takes over.
+        """
         if (last := self._last) is None:
             return
-        (claim, claimed_s), now_s = last, self._now_s()
+        claim, claimed_s = last
+        now_s = self._now_s()
         is_overdue = now_s - max(claimed_s, self._renewed_s) >= _OVERDUE_S
-        if is_overdue and now_s - claimed_s < STUCK_S:
+        is_stuck = now_s - claimed_s >= STUCK_S
+        if is_overdue and not is_stuck:
             self._renew(claim)
             self._renewed_s = now_s
             logger.warning("lease_renewed_late", overdue_s=round(now_s - claimed_s, 1))

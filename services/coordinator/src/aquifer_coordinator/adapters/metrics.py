@@ -32,11 +32,12 @@ class Gauges:
         """Updates the gauges."""
         for metric, value, attributes in self._read():
             self._gauges[metric].set(value, attributes)
+        shard_numbers = [shard.lease.shard for shard in self._ownership.served]
         self._loads = [
             metrics.Observation(
                 self._ownership.meter.load(number), {semconv.COORDINATOR_SHARD.key: str(number)}
             )
-            for number in (shard.lease.shard for shard in self._ownership.served)
+            for number in shard_numbers
         ]
 
     def _read(self) -> Iterable[tuple[semconv.Metric, float, dict[str, str]]]:

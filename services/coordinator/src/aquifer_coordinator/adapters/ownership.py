@@ -105,6 +105,7 @@ class Ownership:
         """
         self._storage_problem = storage_problem
         self._keeper = keeper
+        # The terms' latest failure, and the time until which it counts as an impediment.
         self._last_failure = ("", 0.0)
         self._store = store
         self._ports_of = ports_of
@@ -112,16 +113,17 @@ class Ownership:
         self._options = options
         self._id = str(KafkaUuid.random())
         self._now_s = asyncio.get_running_loop().time
+        # By shard number: the owned shards, the followed ones, and the owned ones that will move.
         self._terms: dict[int, Term] = {}
         self._followed: dict[int, _Followed] = {}
         self._moves: dict[int, _Move] = {}
         self._has_several_shards = False
         self.meter: Final = LoadMeter(self._now_s, time.process_time)
-        self._claimed_s = self._now_s() - LEASE_S
-        self._may_yield_after_s = 0.0
+        self._claimed_s = self._now_s() - LEASE_S  # When the last successful claim began.
+        self._may_yield_after_s = 0.0  # Before this time, no shard is yielded.
         self._impeded_since_s: float | None = None
-        self._claim_error: AquiferError | None = None
-        self._next_claim = asyncio.Event()
+        self._claim_error: AquiferError | None = None  # Why the last claim failed, if it did.
+        self._next_claim = asyncio.Event()  # Set once the next claim to begin has finished.
         self._is_leaving = False
         self._claims = SupervisedLoop(
             "coordinator leases", self._claim, interval_s=_CLAIM_S, backoff_max_s=_CLAIM_S
@@ -184,8 +186,9 @@ class Ownership:
             UnavailableError: This process owns the shard, but cannot serve it.
         """
         term = self._terms.get(number)
-        is_decided = self._is_leaving or (term and term.settled.is_set())
-        if not is_decided:
+        # `settled` is set once the term's takeover has succeeded or failed.
+        has_takeover_ended = term is not None and term.settled.is_set()
+        if not has_takeover_ended and not self._is_leaving:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_TAKEOVER_WAIT_S):
                     await self._await_takeover(number)
@@ -201,7 +204,10 @@ class Ownership:
         raise UnavailableError(f"shard {number} is not served: {problem}", retry_after_ms=500)
 
     async def _await_takeover(self, number: int) -> None:
-        """Waits for the next claim if the shard has no term here, and then for its takeover, if any."""
+        """Waits until the takeover of a shard has succeeded or failed.
+
+        If this process has no term for the shard, it first makes a claim, which may win the shard.
+        """
         if number not in self._terms:
             # A broker may learn before this process that a shard is new, or was handed over to it.
             self._claims.wake()
@@ -211,6 +217,7 @@ class Ownership:
 
     async def _claim(self) -> None:
         """Makes one claim, remembers its error, and wakes the requests that were waiting for it."""
+        # A request that arrives during this claim gets the new event, and so waits for the next.
         finished, self._next_claim = self._next_claim, asyncio.Event()
         try:
             await self._renew()
@@ -222,27 +229,42 @@ class Ownership:
             finished.set()
 
     async def _renew(self) -> None:
-        """Renews the leases with one claim, and acts on the shards that the database returns.
-
-        First the leases of ended terms are released. Each remaining term then ends if its shard is
-        lost or should be yielded, and otherwise learns the current WAL epoch and floor. Of the
-        other shards, one that the claim has won begins a term, and one that this process would get
-        next is followed.
-        """
+        """Releases the leases of ended terms, makes one claim, and acts on the database's answer."""
         await _run_all(self._release(term) for term in self._terms.values() if term.is_over)
+        # These are read before the claim, because its answer may lack rounds written meanwhile.
         written_sequences = {number: term.written_sequence for number, term in self._terms.items()}
         claim_started_s, claim = self._now_s(), self._make_claim()
         shards = await self._store.claim(*claim)
         self._note_claim(claim_started_s)
-        may_yield = bool(shards.candidates) and claim_started_s >= self._may_yield_after_s
-        impeded_s = self._impeded_s(claim, claim_started_s)
         # The lease keeper's claim only renews, because a process whose event loop is too busy to
         # claim must take no further shard.
         renewal = claim._replace(shards=claim.shards._replace(wanted=frozenset()))
-        self._keep(renewal if any(info.owner == self._id for info in shards.shards) else None)
-        other_shards = {info.shard: info for info in shards.shards}
+        holds_lease = any(info.owner == self._id for info in shards.shards)
+        self._keep(renewal if holds_lease else None)
+        self._update_terms(claim, claim_started_s, shards, written_sequences)
+        self._has_several_shards = len(shards.shards) > 1
+        # There are no candidates if every coordinator has an impediment, but the plan needs one.
+        plan = make_plan(shards.shards, shards.candidates or {claim.address: frozenset()})
+        self._note_moves(plan, shards)
+        await self._take_or_follow_others(claim, shards, plan)
+
+    def _update_terms(
+        self,
+        claim: Claim,
+        claim_started_s: float,
+        shards: Shards,
+        written_sequences: dict[int, int],
+    ) -> None:
+        """Ends each term whose shard is lost or should be yielded to another coordinator.
+
+        The remaining terms learn the cluster's WAL epoch and floor. `shards` is the database's
+        answer to `claim`. `written_sequences` has each shard's last written round before the claim.
+        """
+        may_yield = bool(shards.candidates) and claim_started_s >= self._may_yield_after_s
+        impeded_s = self._impeded_s(claim, claim_started_s)
+        infos = {info.shard: info for info in shards.shards}
         for number, term in self._terms.items():
-            info = other_shards.pop(number, None)
+            info = infos.get(number)
             if info is None or info.term != term.lease.term:
                 term.lose("the lease has ended")
             elif info.head.sequence < written_sequences[number]:
@@ -252,17 +274,22 @@ class Ownership:
             elif term.shard is not None and not term.is_over:
                 term.shard.advance(shards.wal_epoch, shards.wal_floor)
                 term.shard.journal.mirror.shard_count = len(shards.shards)
-        self._has_several_shards = len(shards.shards) > 1
-        # There are no candidates if every coordinator has an impediment, but the plan needs one.
-        plan = make_plan(shards.shards, shards.candidates or {claim.address: frozenset()})
-        self._note_moves(plan, shards)
+
+    async def _take_or_follow_others(self, claim: Claim, shards: Shards, plan: Plan) -> None:
+        """Acts on the shards that have no term in this process. `shards` is the answer to `claim`.
+
+        A shard that the claim has won begins a term. A shard that this process would get next is
+        followed, and so is a cluster's only shard.
+        """
+        other_shards = {info.shard: info for info in shards.shards if info.shard not in self._terms}
         previously_followed, self._followed = self._followed, {}
         for number, info in other_shards.items():
             followed = previously_followed.get(number) or _Followed(info, JournalTail(self._store))
             followed.info = info
             # This process is next if the plan says so, or if it has restarted and its predecessor
             # at the same address still holds the lease.
-            is_next = claim.address in (plan.successors.get(number), info.owner and info.address)
+            owner_address = info.address if info.owner else ""
+            is_next = claim.address in (plan.successors.get(number), owner_address)
             if info.owner == self._id:
                 await self._begin_term(info, followed.tail, shards)
             elif is_next or not self._has_several_shards:
@@ -271,27 +298,31 @@ class Ownership:
                     self._claims.wake()  # The shard is free, so ask for it at once.
 
     def _note_claim(self, asked_s: float) -> None:
-        """Records a successful claim. After a late one, this process yields no shard for `_RECOUNT_S`.
+        """Records a successful claim that began at `asked_s`.
 
-        Brokers may have voted it unreachable while it was busy, and need time to take back their
-        votes.
+        A long gap since the previous claim suggests that this process was busy, and brokers may
+        have voted it unreachable. They need time to take back their votes, so this process yields
+        no shard for the next `_RECOUNT_S`.
         """
         if self._terms and self._now_s() - self._claimed_s > _LATE_CLAIM_S:
             self._may_yield_after_s = self._now_s() + _RECOUNT_S
         self._claimed_s = asked_s
 
     def _impeded_s(self, claim: Claim, asked_s: float) -> float:
-        """Returns for how long every claim has named an impediment."""
-        if not claim.impediment or self._impeded_since_s is None:
-            self._impeded_since_s = asked_s if claim.impediment else None
+        """Records whether a claim names an impediment, and returns how long claims have done so."""
+        if not claim.impediment:
+            self._impeded_since_s = None
             return 0.0
+        if self._impeded_since_s is None:
+            self._impeded_since_s = asked_s
         return asked_s - self._impeded_since_s
 
     async def _withdraw(self) -> None:
         """Makes a last claim, which tells the database to stop counting this process as running.
 
-        Otherwise it would be counted together with its replacement, and a small cluster would get
-        more shards for good. Nothing is sent unless the previous claim was recent.
+        The number of shards grows with the number of running coordinators, and never shrinks. If
+        this process and its replacement were both counted, a small cluster would gain shards for
+        good. Nothing is sent unless the previous claim was recent.
         """
         if self._now_s() - self._claimed_s < 2 * _CLAIM_S:
             claim = self._make_claim()
@@ -319,20 +350,26 @@ class Ownership:
             for number, followed in self._followed.items()
             if followed.is_read or not followed.info.owner
         )
+        if not self._has_several_shards:
+            wanted = frozenset([FIRST_SHARD])
         return Claim(
-            self._id,
-            self._address(),
-            max((report.problem for report in reports.values()), default=""),
-            self._impediment()[:_PROBLEM_CHARACTERS],
-            ShardClaim(wanted if self._has_several_shards else frozenset([FIRST_SHARD]), reports),
+            owner=self._id,
+            address=self._address(),
+            # `max` picks one of the problems, because any text sorts after the empty one.
+            problem=max((report.problem for report in reports.values()), default=""),
+            impediment=self._impediment()[:_PROBLEM_CHARACTERS],
+            shards=ShardClaim(wanted, reports),
         )
 
     def _note_moves(self, plan: Plan, shards: Shards) -> None:
         """Records which of this process's shards the plan moves, since when, and if the successor is ready."""
         previous_moves, self._moves = self._moves, {}
         for number in plan.moves & self._terms.keys():
-            successor, move = plan.successors[number], previous_moves.get(number)
-            planned_s = move.planned_s if move and move.successor == successor else self._claimed_s
+            successor, previous = plan.successors[number], previous_moves.get(number)
+            planned_s = self._claimed_s
+            if previous is not None and previous.successor == successor:
+                planned_s = previous.planned_s
+            # A standby asks for a shard once it has read the shard's journal.
             is_ready = number in shards.candidates.get(successor, ())
             self._moves[number] = _Move(successor, planned_s, is_ready)
 
@@ -359,12 +396,13 @@ class Ownership:
     def _impediment(self) -> str:
         """Returns why this process should leave the leases to another coordinator; usually empty.
 
-        The reason is an unusable storage service, or a term's failure, which still counts for
-        `_FAILURE_BACKOFF_S` after the last term has ended. If there are several shards, a damaged
-        journal does not count, because each coordinator that took that shard would then lose its
-        intact shards.
+        The reason is an unusable storage service, or the failure of a term. A failure is
+        remembered for `_FAILURE_BACKOFF_S` after the last term has ended, so that this process
+        does not take the shard back at once.
         """
         if self._terms:
+            # With several shards, a damaged journal does not count. Otherwise each coordinator
+            # that took the damaged shard would lose its intact ones. `max` picks a non-empty text.
             failure = max(
                 "" if term.is_damaged and self._has_several_shards else term.failure
                 for term in self._terms.values()
@@ -388,8 +426,8 @@ class Ownership:
     async def _release(self, term: Term) -> None:
         """Releases the lease of an ended term, after checking that the database still has its rounds.
 
-        The term stays in `_terms` until then, so that the same lease is never resumed with fresh
-        state.
+        The term is removed from `_terms` only after the release has succeeded. Otherwise the next
+        claim would find a lease without a term, and would resume that lease with fresh state.
         """
         if all(other.is_over for other in self._terms.values()):
             self._keep(None)  # No lease is left for the lease keeper to renew.

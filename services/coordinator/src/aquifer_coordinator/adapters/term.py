@@ -57,6 +57,13 @@ class Term:
         checkpoint_s: float,
         on_changed: Callable[[], None],
     ) -> None:
+        """Prepares the loops without starting them.
+
+        Args:
+            tail: The rounds of the journal that this process has read as a standby.
+            checkpoint_s: The interval between checkpoints.
+            on_changed: Is called when the shard begins to serve, and when it is lost.
+        """
         self.lease: Final = Lease(info.shard, info.term)
         self.shard: Shard | None = None
         self.settled: Final = asyncio.Event()
@@ -65,15 +72,17 @@ class Term:
         self.is_damaged = False
         self._info = info
         self._wal_epoch = wal_epoch
-        self._tail: JournalTail | None = tail
+        self._tail: JournalTail | None = tail  # None once the takeover has succeeded.
         self._ports = ports
         self._options = options
         self._on_changed = on_changed
+        # Each loop has an interval after a success, and a longest backoff after a failure.
         self._takeover = self._loop("takeover", self._take_over, _IDLE_S, _RETRY_S)
         self._writer = self._loop("journal", self._write, _IDLE_S, _WRITE_RETRY_S)
         self._checkpoints = self._loop("checkpoints", self._checkpoint, checkpoint_s, _RETRY_S)
         sweep_s = min(_SWEEP_S, max(_RETRY_S, options.producer_id_expiration_ms / 1000))
         self._expiry = self._loop("producer expiry", self._expire, sweep_s, _SWEEP_S)
+        # Unlike the other loops, the mirror's loop keeps working after the term is over.
         self._mirror = SupervisedLoop(
             name_in_shard("coordinator mirror", info.shard),
             self._write_mirror,
@@ -172,7 +181,10 @@ class Term:
             raise
         finally:
             self.settled.set()
-        self.shard, self._tail, self.failure, self.is_damaged = shard, None, "", False
+        self.shard = shard
+        self._tail = None
+        self.failure = ""
+        self.is_damaged = False
         logger.info("shard_owned", **self.lease._asdict(), replayed_rounds=len(tail.rounds))
         self._on_changed()
 
@@ -193,7 +205,7 @@ class Term:
         """Uploads the rounds that the mirror lacks, and sets or clears `failure`."""
         if self.shard is not None:
             try:
-                with foreground():
+                with foreground():  # Traces the upload, although a background loop makes it.
                     await self.shard.journal.mirror.flush()
             except AquiferError as error:
                 self.failure = f"it cannot write the journal's mirror: {error.message}"

@@ -30,22 +30,39 @@ def make_plan(shards: Sequence[ShardInfo], candidates: Mapping[str, frozenset[in
     """Returns each shard's successor, and the shards that should move to even out the owners.
 
     The plan aims for the coordinators' numbers of shards to differ by at most one, even after any
-    one owner has failed. `candidates` has the shards that each working coordinator is ready to
-    take, and must not be empty.
+    one owner has failed. `candidates` maps each working coordinator's address to the shards that
+    it is ready to take, and must not be empty.
     """
     owned: defaultdict[str, list[ShardInfo]] = defaultdict(list)
     for info in shards:
         if info.owner:
             owned[info.address].append(info)
     shard_counts = {address: len(owned.get(address, ())) for address in sorted(candidates)}
-    successors = {}
+    # An ownerless shard goes to the coordinator with the fewest shards, preferably a ready one.
+    successors: dict[int, str] = {}
     for info in shards:
         if not info.owner:
             ready = [address for address in shard_counts if info.shard in candidates[address]]
             successors[info.shard] = _assign_to_emptiest(ready or shard_counts, shard_counts)
-    # Shards without a working owner are placed first, since that may even the numbers out.
-    is_settled = not successors and owned.keys() <= shard_counts.keys()
-    moves = _even_out(owned, shard_counts) if is_settled else {}
+    # No shard moves while another lacks a working owner. Placing that one may even the counts out.
+    has_ownerless_shard = bool(successors)
+    are_owners_working = owned.keys() <= shard_counts.keys()
+    moves = _even_out(owned, shard_counts) if are_owners_working and not has_ownerless_shard else {}
+    successors |= _standbys(owned, shard_counts, moves)
+    return Plan(successors | moves, frozenset(moves))
+
+
+def _standbys(
+    owned: Mapping[str, Sequence[ShardInfo]],
+    shard_counts: Mapping[str, int],
+    moves: Mapping[int, str],
+) -> dict[int, str]:
+    """Returns the standby's address for each owned shard that is not among the `moves`.
+
+    Each owner's shards are spread over the other coordinators, as they should be if that owner
+    failed. `owned` and `shard_counts` are keyed by address.
+    """
+    standbys = {}
     for owner, infos in owned.items():
         # A tie goes to the first address. Starting the list after the owner's address therefore
         # gives each owner a different standby.
@@ -54,10 +71,8 @@ def make_plan(shards: Sequence[ShardInfo], candidates: Mapping[str, frozenset[in
         counts_if_owner_fails = dict(shard_counts)
         for info in infos:
             if other_candidates and info.shard not in moves:
-                successors[info.shard] = _assign_to_emptiest(
-                    other_candidates, counts_if_owner_fails
-                )
-    return Plan(successors | moves, frozenset(moves))
+                standbys[info.shard] = _assign_to_emptiest(other_candidates, counts_if_owner_fails)
+    return standbys
 
 
 def _assign_to_emptiest(addresses: Iterable[str], counts: dict[str, int]) -> str:
@@ -79,12 +94,15 @@ def _even_out(owned: Mapping[str, Sequence[ShardInfo]], counts: dict[str, int]) 
     }
 
     def burden(address: str) -> tuple[int, bool]:
-        return counts[address], sum(info.load for info in owned[address]) >= BUSY_LOAD
+        is_busy = sum(info.load for info in owned[address]) >= BUSY_LOAD
+        return counts[address], is_busy
 
     moves = {}
     while givers := [address for address in movable if movable[address]]:
-        if counts[giver := max(givers, key=burden)] - min(counts.values()) <= 1:
+        giver = max(givers, key=burden)
+        if counts[giver] - min(counts.values()) <= 1:
             break
-        moves[movable[giver].pop()] = _assign_to_emptiest(counts, counts)
+        shard = movable[giver].pop()
+        moves[shard] = _assign_to_emptiest(counts.keys(), counts)
         counts[giver] -= 1
     return moves

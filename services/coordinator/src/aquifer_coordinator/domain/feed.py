@@ -73,7 +73,8 @@ class Feed:
         self._logs = logs
         self._store = store
         self._clock = clock
-        self._sessions: dict[int, _Session] = {}
+        self._sessions: dict[int, _Session] = {}  # By session id.
+        # Log -> the sessions that follow it.
         self._followers: dict[LogKey, set[_Session]] = {}
         # When the chunks of a log may be read again, after a failure.
         self._paused_until_s: dict[LogKey, float] = {}
@@ -116,6 +117,8 @@ class Feed:
             if key not in offsets:
                 self._followers.setdefault(key, set()).add(session)
             offsets[key] = offset
+            # The broker is behind unless it has the log's current version. Removing the key first
+            # moves the log to the end of `behind`, so that the other logs are served before it.
             behind.pop(key, None)
             if version != log.published.version:
                 behind[key] = None
@@ -128,14 +131,18 @@ class Feed:
         """
         session = self._session(session_id)
         session.changed.clear()
-        if (delay_s := min(session.due_s - self._clock.monotonic_s(), max_wait_s)) > 0:
+        delay_s = min(session.due_s - self._clock.monotonic_s(), max_wait_s)
+        if delay_s > 0:
             await asyncio.sleep(delay_s)
             max_wait_s -= delay_s
-        if (updates := await self._collect(session)) or max_wait_s <= 0:
+        updates = await self._collect(session)
+        if updates or max_wait_s <= 0:
             return updates
-        # A session that is behind but got nothing has paused logs, so it tries again after the pause.
+        if session.behind:
+            # The session got nothing only because its logs are paused, so retry after the pause.
+            max_wait_s = min(max_wait_s, _PAUSE_S)
         with suppress(TimeoutError):
-            async with asyncio.timeout(min(max_wait_s, _PAUSE_S) if session.behind else max_wait_s):
+            async with asyncio.timeout(max_wait_s):
                 await session.changed.wait()
         return await self._collect(session)
 
@@ -166,26 +173,25 @@ class Feed:
         chunks only pauses the logs concerned.
         """
         updates = []
-        chunk_reads: dict[CoordinatedLog, int] = {}
+        chunk_reads: dict[CoordinatedLog, int] = {}  # Log -> the offset to read from.
         room_bytes, now_s = _RESPONSE_BYTES, self._clock.monotonic_s()
         for key in session.behind:
             log, offset = self._logs[key], session.offsets[key]
-            if offset >= log.tail_offset:
+            if offset >= log.tail_offset:  # The entries are in memory.
                 update = log.update_from(offset)
             elif offset < log.published.bounds.released_offset:
                 update = log.update_with(b"", _NO_OFFSET)
-            else:
-                if (
-                    len(chunk_reads) < _LOGS_PER_READ
-                    and self._paused_until_s.get(key, now_s) <= now_s
-                ):
+            else:  # The entries are in chunks, which are read together after this loop.
+                is_read_full = len(chunk_reads) >= _LOGS_PER_READ
+                if not is_read_full and self._paused_until_s.get(key, now_s) <= now_s:
                     chunk_reads[log] = offset
                 continue
             updates.append(update)
-            if (room_bytes := room_bytes - len(update)) <= 0:
+            room_bytes -= len(update)
+            if room_bytes <= 0:
                 break
-        # The next response is delayed only if this one has served every log from memory, so that
-        # a broker that is catching up is not held back.
+        # With many brokers, the next response is delayed, so that it covers several rounds. The
+        # delay applies only if every log was served, so a broker that catches up is not slowed.
         if updates and len(updates) == len(session.behind):
             spacing_s = (len(self._sessions) - _UNPACED_SESSIONS) * _SPACING_PER_SESSION_S
             session.due_s = now_s + min(spacing_s, _MAX_SPACING_S)
@@ -210,11 +216,14 @@ class Feed:
             entries, reached = _entries_from(by_log.get(log.key, ()), offset)
             if entries:
                 self.incomplete.discard(log.key)
-            if entries or offset < log.published.bounds.released_offset:
-                updates.append(log.update_with(entries, reached if entries else _NO_OFFSET))
+                updates.append(log.update_with(entries, reached))
+            elif offset < log.published.bounds.released_offset:
+                # The offset has been released, so its chunk is rightly gone.
+                updates.append(log.update_with(b"", _NO_OFFSET))
             else:
                 lacking.append(log.key)
-            # The read may have stopped at its size limit. The remaining logs come first in the next read.
+            # The read may have stopped at its size limit, so logs after the last one returned do
+            # not count as lacking. They come first in the next read.
             if chunks and log.key == chunks[-1].key:
                 break
         if lacking:
@@ -253,15 +262,15 @@ def _entries_from(chunks: Sequence[Chunk], offset: int) -> tuple[bytes, int]:
     for chunk in chunks:
         if chunk.start_offset > offset:
             break
-        entries = (
-            chunk.entries
-            if chunk.start_offset == offset
-            else b"".join(_skip_to(chunk.entries, offset))
-        )
-        # If the entries begin after `offset`, a rebuild has left a gap. It must be padded, because
-        # a broker ignores entries that begin beyond its log end.
-        if entries and (first := batch_of(next(split_entries(entries)))).base_offset > offset:
-            parts.append(Marker.padding(offset, first.partition_leader_epoch).encode())
+        entries = chunk.entries
+        if chunk.start_offset < offset:
+            entries = b"".join(_skip_to(entries, offset))
+        if entries:
+            first = batch_of(next(split_entries(entries)))
+            if first.base_offset > offset:
+                # A rebuild has left a gap. A padding marker fills it, because a broker ignores
+                # entries that begin beyond its log end.
+                parts.append(Marker.padding(offset, first.partition_leader_epoch).encode())
         parts.append(entries)
         offset = chunk.end_offset
     return b"".join(parts), offset

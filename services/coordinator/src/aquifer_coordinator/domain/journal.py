@@ -99,6 +99,14 @@ class ShardJournal:
         on_published: Callable[[Collection[CoordinatedLog]], None],
         load_producers: Callable[[Collection[CoordinatedLog]], Awaitable[None]],
     ) -> None:
+        """Creates the journal, which continues from the sequencer's head.
+
+        Args:
+            always_awaits_mirror: Rounds wait for the mirror even if the database is protected.
+            on_work: Wakes the loop that calls `write`.
+            on_published: Is called with the logs of each round that is revealed.
+            load_producers: Loads the producer state of logs, which a checkpoint may need.
+        """
         self.unsaved_bytes = 0
         self.written = sequencer.head
         self.mirror: Final = Mirroring(lease, mirror, self._reveal)
@@ -111,11 +119,12 @@ class ShardJournal:
         self._tracing = tracing
         self._on_work = on_work
         self._on_published = on_published
+        # Oldest first: the rounds that are not written yet, and the written but hidden ones.
         self._writes: deque[_RoundWrite] = deque()
         self._hidden: deque[_HiddenRound] = deque()
         self._checkpointing = asyncio.Lock()
         self._load_producers = load_producers
-        self._saving_bytes = 0
+        self._saving_bytes = 0  # The part of `unsaved_bytes` that the running checkpoint covers.
 
     @property
     def is_checkpointing(self) -> bool:
@@ -138,17 +147,20 @@ class ShardJournal:
         self.unsaved_bytes += len(written.data)
 
     async def secure_inherited(self) -> None:
-        """Waits until no rebuild would undo the rounds inherited from the earlier owner.
+        """Waits until the rounds inherited from the previous owner are safe to reveal.
 
-        That owner may not have revealed them. They are mirrored first, unless the database is
-        protected and `always_awaits_mirror` is off.
+        The previous owner may have stopped before the mirror had them, and a rebuild would then
+        undo them. So they are mirrored first, unless the database is protected and
+        `always_awaits_mirror` is off.
         """
-        # An append without a round only checks the head, and returns whether it is protected.
-        if not self.mirror.has(self.written.sequence) and (
-            self._always_awaits_mirror
-            or not await self._store.append(self._lease, self.written, None)
-        ):
-            await self.mirror.flush()
+        if self.mirror.has(self.written.sequence):
+            return
+        if not self._always_awaits_mirror:
+            # An append without a round writes nothing, but says whether the database is protected.
+            is_protected = await self._store.append(self._lease, self.written, None)
+            if is_protected:
+                return
+        await self.mirror.flush()
 
     def await_next_mirror(self) -> None:
         """Reveals the next round, and so any later one, only once the mirror has it."""
@@ -166,7 +178,9 @@ class ShardJournal:
         Raises:
             NotLeaderError: The shard was given up, so the outcome is unknown.
         """
-        if hidden := (await self._stored()).last_hidden:
+        write = await self._stored()
+        # Rounds are revealed in order, so it is enough to wait for the newest hidden one.
+        if hidden := write.last_hidden:
             await hidden.done.wait()
             if not hidden.is_revealed:
                 raise self._not_owner_error()
@@ -196,13 +210,15 @@ class ShardJournal:
         """
         while self._writes and not self.is_closed:
             write = self._writes[0]
-            previous_head, new_round, _ = closed = self._close_round(write)
+            closed = self._close_round(write)
+            previous_head, new_round = closed.previous, closed.round
             with self._tracing.writing(write.traced_requests):
                 is_protected = await self._store.append(self._lease, previous_head, new_round)
                 if new_round is not None:
                     self.written = new_round.head
                     self.mirror.add(new_round)
-                    self._hidden.append(hidden := _HiddenRound(closed))
+                    hidden = _HiddenRound(closed)
+                    self._hidden.append(hidden)
                     must_await_mirror = (
                         self._always_awaits_mirror or self._awaits_next_mirror or not is_protected
                     )
@@ -212,6 +228,7 @@ class ShardJournal:
                         self.mirror.hurry(new_round.head.sequence)
             self._reveal()
             self._writes.popleft()
+            # Wake the round's requests. They fail if the journal was closed during the write.
             write.is_written = not self.is_closed
             write.last_hidden = self._hidden[-1] if self._hidden else None
             write.done.set()
@@ -224,13 +241,13 @@ class ShardJournal:
         """
         async with self._checkpointing:
             sequencer = self._sequencer
-            if not sequencer.is_saving:
+            if not sequencer.is_saving:  # There is no failed checkpoint to resume, so begin one.
                 if not self.has_changes:
                     return
                 # A log cannot be saved while replayed entries still wait for its producer state.
                 await self._load_producers(sequencer.unapplied())
                 await in_steps(sequencer.expire_producers())
-                if sequencer.open_bytes:
+                if sequencer.open_bytes:  # A checkpoint can begin only between two rounds.
                     self._close_round(self._next_write())
                 sequencer.begin_checkpoint()
                 self._saving_bytes = self.unsaved_bytes

@@ -23,6 +23,7 @@ class LoadMeter:
     def __init__(self, now_s: Callable[[], float], cpu_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self._cpu_s = cpu_s
+        # As of the last sample: the time, the process's CPU time, and each shard's batch count.
         self._sampled_s, self._used_s = now_s(), cpu_s()
         self._totals: Mapping[int, int] = {}
         self._samples: dict[int, deque[_Sample]] = {}
@@ -36,10 +37,12 @@ class LoadMeter:
         now_s, cpu_total_s = self._now_s(), self._cpu_s()
         if now_s - self._sampled_s < _SAMPLE_S:
             return
+        # A total starts again from 0 in a new term, so the difference can be negative.
         new_batches = {
             shard: max(0, totals[shard] - self._totals.get(shard, 0)) for shard in totals
         }
         cpu_per_batch_s = (cpu_total_s - self._used_s) / (sum(new_batches.values()) or 1)
+        # This drops the samples of the shards that are not served any more.
         self._samples = {shard: self._samples.get(shard, deque()) for shard in totals}
         for shard, samples in self._samples.items():
             samples.append(

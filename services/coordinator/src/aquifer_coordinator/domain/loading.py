@@ -54,7 +54,7 @@ class _Queue:
         self._read = read
         self._size_of = size_of
         self._queued: OrderedDict[LogKey, None] = OrderedDict()
-        # The keys that are queued or being read.
+        # Each key that is queued or being read -> the callers that wait for it.
         self._waits: dict[LogKey, list[_Wait]] = {}
         self._is_running = False
 
@@ -64,18 +64,20 @@ class _Queue:
     def want(self, keys: Iterable[LogKey], *, is_urgent: bool = True) -> None:
         """Queues keys, and starts the reading task if needed.
 
-        Urgent keys go ahead of all others, even if they were queued before, and the last of them is
-        read first. Other keys go behind all others.
+        The queue is read from its end. An urgent key is put at the end, even if it was already
+        queued, so the last of `keys` is read first. A new key that is not urgent goes to the start.
         """
         queued = self._queued
         for key in keys:
             if key not in self._waits:
-                self._waits[key], queued[key] = [], None
+                self._waits[key] = []
+                queued[key] = None
                 queued.move_to_end(key, last=is_urgent)
             elif is_urgent and key in queued:
                 queued.move_to_end(key)
         if queued and not self._is_running:
             self._is_running = True
+            # `_abandon` fails the waiting callers if the task is cancelled.
             self._tasks.start(self._run(), self._abandon)
 
     async def read(self, keys: Collection[LogKey], *, is_urgent: bool = True) -> None:
@@ -113,17 +115,20 @@ class _Queue:
         page: list[LogKey] = []
         room = _BYTES_PER_READ
         while self._queued and len(page) < _LOGS_PER_READ:
-            room -= self._size_of(next(reversed(self._queued)))
+            key = next(reversed(self._queued))
+            room -= self._size_of(key)
             if page and room < 0:
                 break
-            page.append(self._queued.popitem()[0])
+            del self._queued[key]
+            page.append(key)
         return page
 
     def _finish(self, keys: Iterable[LogKey], error: Exception | None) -> None:
         """Counts keys as done, and wakes each waiter that has all its keys or gets an error."""
         for key in keys:
             for wait in self._waits.pop(key):
-                wait.left, wait.error = wait.left - 1, wait.error or error
+                wait.left -= 1
+                wait.error = wait.error or error
                 if error is not None or not wait.left:
                     wait.done.set()
 

@@ -106,8 +106,9 @@ class CoordinatedLog:
         self.key, self.bounds, self.end_offset, snapshot = stored
         omitted_bytes = stub_size(snapshot)
         self.stored_bytes = len(snapshot) if omitted_bytes is None else omitted_bytes
-        self.producers, self.has_producers = ProducerState(), not snapshot
-        if snapshot and omitted_bytes is None:
+        self.producers = ProducerState()
+        self.has_producers = not snapshot  # Without a snapshot, there is nothing to load.
+        if snapshot and omitted_bytes is None:  # The snapshot is not a stub.
             with suppress(CorruptIndexError):
                 self.producers = ProducerState.from_snapshot(self.end_offset, snapshot)
                 self.has_producers = True
@@ -116,6 +117,7 @@ class CoordinatedLog:
         self.patient_until_ms = 0
         self.published = PublishedState(version, self.bounds, self.end_offset)
         self.tail_offset = self.end_offset
+        # The range of WAL epochs that the next chunks record, which keeps those WAL files.
         self.last_wal_epoch = 0
         self._first_wal_epoch = 0
         self._entries: list[bytes] = []
@@ -145,6 +147,7 @@ class CoordinatedLog:
         if snapshot:
             yield from producers.load(snapshot)
         producers.forget_changes()
+        # From here on, `producers` records which of them differ from the stored snapshot.
         for count, (entry, timestamp_ms) in enumerate(self._unapplied or (), 1):
             batch = batch_of(entry)
             _apply(producers, entry, batch, batch.base_offset, timestamp_ms)
@@ -156,8 +159,9 @@ class CoordinatedLog:
     def give_up_producers(self) -> None:
         """Lets the log be saved although its stored producers are corrupt.
 
-        Replayed entries that wait for the producers are discarded. In that case the next checkpoint
-        stores an invalid snapshot, so that nobody uses the old one without those entries.
+        Replayed entries that were waiting to be applied to the producers are discarded. If there
+        were any, the stored snapshot lacks their effect and must never be used. The next checkpoint
+        then replaces it with an invalid snapshot.
         """
         self.is_due_whole |= self.has_unapplied
         self._unapplied = None
@@ -165,13 +169,14 @@ class CoordinatedLog:
     def append(self, entry: bytes, batch: RecordBatch, timestamp_ms: int, wal_epoch: int) -> None:
         """Appends a batch or marker at the end offset. The base offset in `batch` is ignored.
 
-        Producers expire by `timestamp_ms`, the time of the append, so that old records do not cost
-        their producer its state.
+        `timestamp_ms` is the time of the append. Producers expire by this time and not by their
+        records' timestamps, so a producer that sends old records keeps its state.
         """
         header = batch.header
         if self.has_producers:
             _apply(self.producers, entry, batch, self.end_offset, timestamp_ms)
         elif header[_PRODUCER_ID] >= 0:
+            # The producers are not loaded, so `load_producers` applies this entry later.
             self._unapplied = self._unapplied or []
             self._unapplied.append((entry, timestamp_ms))
         # The next chunks record the lowest WAL epoch of the entries that are not saved yet.
@@ -225,11 +230,13 @@ class CoordinatedLog:
         chunks = []
         for start in range(self._saved, len(self._entries), _CHUNK_ENTRIES):
             entries = self._entries[start : start + _CHUNK_ENTRIES]
+            start_offset = self._ends[start - 1] if start else self.tail_offset
+            end_offset = self._ends[start + len(entries) - 1]
             chunks.append(
                 Chunk(
                     self.key,
-                    self._ends[start - 1] if start else self.tail_offset,
-                    self._ends[start + len(entries) - 1],
+                    start_offset,
+                    end_offset,
                     self._first_wal_epoch,
                     self.last_wal_epoch,
                     b"".join(entries),
@@ -250,21 +257,25 @@ class CoordinatedLog:
     def _save_producers(self, budget: SnapshotBudget) -> tuple[bytes, bool]:
         """Returns the producer data for a checkpoint, and whether it is a whole snapshot or only changes.
 
-        As far as the budget allows, a small snapshot is always stored whole. A large one is stored
-        whole when it is due, when half of it has changed, or when half of what is stored is
-        outdated, so that many changes share its cost.
+        A small snapshot is stored whole. A large one is costly, so it is stored whole only after
+        many changes, or if `is_due_whole` asks for that. In either case, the checkpoint's `budget`
+        must have room.
         """
         if not self.has_producers:
+            # Producers that are not loaded have no changes. If `is_due_whole` is set, they were
+            # found corrupt, and the stored snapshot must be invalidated.
             return (INVALID_SNAPSHOT, True) if self.is_due_whole else (b"", False)
         producers = self.producers
         size_bytes = producers.size_bytes
         wants_whole = (
             size_bytes < SMALL_SNAPSHOT_BYTES
             or self.is_due_whole
-            or self.stored_bytes > 2 * size_bytes
-            or 2 * producers.changed_bytes > size_bytes
+            or self.stored_bytes > 2 * size_bytes  # Over half of the stored data is outdated.
+            or 2 * producers.changed_bytes > size_bytes  # Over half of the producers have changed.
         )
-        if is_whole := not size_bytes or (wants_whole and budget.take(size_bytes)):
+        # An empty snapshot costs nothing, so it needs no budget.
+        is_whole = size_bytes == 0 or (wants_whole and budget.take(size_bytes))
+        if is_whole:
             producers.forget_changes()
             snapshot = producers.to_snapshot() if size_bytes else b""
             self.stored_bytes, self.is_due_whole = 0, False
@@ -278,12 +289,12 @@ def _apply(
     producers: ProducerState, entry: bytes, batch: RecordBatch, offset: int, timestamp_ms: int
 ) -> None:
     """Updates the producer state for a batch or transaction marker that was appended at `offset`."""
-    attributes, last_offset_delta, _, _, producer_id, epoch, sequence, _ = batch.header[
-        _ATTRIBUTES:
-    ]
-    if entry[0] == _MARKER:
+    header_fields = batch.header[_ATTRIBUTES:]
+    attributes, last_offset_delta, _, _, producer_id, epoch, sequence, _ = header_fields
+    if entry[0] == _MARKER:  # An entry's first byte is its kind.
         appended = AppendedBatch(offset, offset + last_offset_delta, 0, timestamp_ms)
         producers.apply(batch, appended, Marker.decode(entry).record)
+        # The marker counts as replicated at once, so that the ended transaction is forgotten.
         producers.on_high_watermark(offset + last_offset_delta + 1)
     elif producer_id >= 0:
         producers.apply_records(

@@ -49,6 +49,7 @@ class Mirroring:
         self._urgent_sequence = 0
         # The WAL files that were committed since the last upload started.
         self._files = 0
+        # The latest time, past or future, at which calls of `flush_paced` flush together.
         self._paced_flush_at_s = -inf
 
     @property
@@ -84,22 +85,25 @@ class Mirroring:
             ended, _ = await asyncio.wait(self._uploads, return_when=asyncio.FIRST_COMPLETED)
             if any(upload.cancelled() for upload in ended):
                 raise NotLeaderError(f"shard {self._lease.shard} is no longer mirrored from here")
-            failure = next(filter(None, (upload.result() for upload in ended)), None)
+            # An upload returns its error instead of raising it, and returns None on success.
+            errors = filter(None, (upload.result() for upload in ended))
+            failure = next(errors, None)
             if failure is not None and not self.has(last_sequence):
                 raise failure
 
     async def flush_paced(self) -> None:
         """Waits until the rounds added so far are in the bucket, sharing an upload with other such calls.
 
-        The calls are delayed to common times, at least `_PACE_S` apart, unless an urgent upload is
-        running.
+        These shared uploads start at least `_PACE_S` apart, so a call may first sleep until the
+        next start. It does not sleep if an upload for waiting acknowledgements is running anyway.
         """
         if not self._rounds:
             return
         if not self.has(self._urgent_sequence):
             await self.flush()  # An upload is running anyway.
             return
-        if self._paced_flush_at_s < (now_s := self._now_s()):
+        now_s = self._now_s()
+        if self._paced_flush_at_s < now_s:  # No upload is scheduled, so schedule the next one.
             self._paced_flush_at_s = max(now_s, self._paced_flush_at_s + _PACE_S)
         await asyncio.sleep(self._paced_flush_at_s - now_s)
         await self.flush()
@@ -111,19 +115,20 @@ class Mirroring:
     def _upload_until(self, sequence: int) -> None:
         """Starts one upload towards the round `sequence`, unless that is mirrored or being uploaded.
 
-        Beside an unfinished upload, another starts only after enough WAL files, and only if it
-        reaches further.
+        While an upload is running, a second one starts only if `shard_count` WAL files have been
+        committed since the last start. It must also include later rounds than the running uploads.
         """
         uploading_until = max(self._uploads.values(), default=0)
         if self.has(sequence) or uploading_until >= sequence:
             return
         has_unfinished_upload = not self.has(uploading_until)
-        if has_unfinished_upload and (
-            self._files < self.shard_count or len(self._uploads) >= _MAX_UPLOADS
-        ):
-            return
+        if has_unfinished_upload:
+            may_overlap = self._files >= self.shard_count and len(self._uploads) < _MAX_UPLOADS
+            if not may_overlap:
+                return
         rounds = self._next_object()
-        if (last := rounds[-1].head.sequence) > uploading_until:
+        last = rounds[-1].head.sequence
+        if last > uploading_until:
             self._files = 0
             self._uploads[self._tasks.start(self._upload(rounds))] = last
 
@@ -136,13 +141,14 @@ class Mirroring:
         last = rounds[-1].head.sequence
         try:
             await self._put(
-                MirrorObject(rounds[0].wal_epoch, *self._lease, last),
+                MirrorObject(rounds[0].wal_epoch, self._lease.shard, self._lease.term, last),
                 b"".join(written.data for written in rounds),
                 is_urgent=not self.has(self._urgent_sequence),
             )
         except Exception as error:
             return error
         finally:
+            # This removes the upload's own entry. No other running upload ends at the same round.
             self._uploads = {task: end for task, end in self._uploads.items() if end != last}
         while not self.has(last):
             self._rounds.popleft()

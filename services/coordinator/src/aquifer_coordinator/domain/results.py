@@ -59,6 +59,7 @@ class RememberedResults:
         """Returns the result of the batch at these coordinates, if it has one."""
         file, position = _FILE_AND_POSITION.unpack_from(coordinates)
         if (index := self._indexes.get(file)) is None:
+            # Build the index. Each result has four slots, and the first holds the batch's position.
             file_results = self._files.get(file, ())
             index = self._indexes[file] = {
                 file_results[start]: start for start in range(0, len(file_results), _FIELDS)
@@ -66,12 +67,15 @@ class RememberedResults:
         if (start := index.get(position)) is None:
             return None
         results = self._files[file]
+        # The other slots hold the error code, the base offset and the log append time.
         return results[start + 1], results[start + 2], results[start + 3]
 
     def add(self, coordinates: bytes, result: RememberedResult) -> None:
         """Remembers a batch's result, unless its file is at or below the floor."""
         file, position = _FILE_AND_POSITION.unpack_from(coordinates)
-        if (results := self._files.get(file) or self._results_of(file)) is None:
+        # The direct lookup saves a call for every batch but a file's first.
+        results = self._files.get(file) or self._results_of(file)
+        if results is None:
             return
         if (index := self._indexes.get(file)) is not None:
             index[position] = len(results)
@@ -89,9 +93,10 @@ class RememberedResults:
         for run in list(written.runs()):
             if (kind := run[KEY_BYTES]) == Kind.BATCH:
                 self._add_batches(run)
-            elif kind == Kind.OUTCOME:
+            elif kind == Kind.OUTCOME:  # The result of a refused or duplicate batch.
                 outcome = Outcome.decode(run[KEY_BYTES:])
-                self.add(outcome.coordinates, outcome[1:])
+                result = outcome.error_code, outcome.base_offset, outcome.log_append_time_ms
+                self.add(outcome.coordinates, result)
             elif kind == Kind.FLOOR:
                 self.raise_floor(decode_floor(run[KEY_BYTES:]))
 
@@ -117,15 +122,12 @@ class RememberedResults:
             if (results := self._results_of(file)) is not None:
                 added: list[int] = []
                 for offset, attributes, time_ms, _, position in batches:
-                    added += (
-                        position,
-                        _NONE,
-                        offset,
-                        time_ms if attributes & TIMESTAMP_TYPE_MASK else _NO_APPEND_TIME,
-                    )
+                    has_append_time = attributes & TIMESTAMP_TYPE_MASK
+                    append_time_ms = time_ms if has_append_time else _NO_APPEND_TIME
+                    added += (position, _NONE, offset, append_time_ms)  # `_NONE` means no error.
                 results.fromlist(added)
                 self.size_bytes += len(added) // _FIELDS * _RESULT_BYTES
-                self._indexes.pop(file, None)
+                self._indexes.pop(file, None)  # The next lookup rebuilds it with the new batches.
 
     def _results_of(self, file: bytes) -> array[int] | None:
         """Returns a file's results, which may be new; None if it is at or below the floor."""

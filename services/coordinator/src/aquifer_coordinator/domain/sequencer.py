@@ -129,6 +129,7 @@ class Sequencer:
         self._unknown_producers = UnknownProducers()
         # The keys and entries of the open round.
         self._body: list[bytes] = []
+        # The logs that the open round has changed. The dicts of logs are used as ordered sets.
         self._changed_in_round: dict[CoordinatedLog, None] = {}
         # The logs that the next checkpoint must save.
         self._unsaved: dict[CoordinatedLog, None] = {}
@@ -136,6 +137,7 @@ class Sequencer:
         self._saving: Collection[CoordinatedLog] = ()
         self._to_save: dict[CoordinatedLog, None] = {}
         self._draft: _Draft | None = None
+        # The logs that got replayed entries while their producers were not loaded.
         self._awaiting_producers: dict[CoordinatedLog, None] = {}
         # The last epoch with a commit. Files may also have been written while the shard had no owner.
         self._last_commit_epoch = wal_epoch
@@ -161,9 +163,13 @@ class Sequencer:
     ) -> list[Result]:
         """Appends or refuses each commit, in order, and returns the results.
 
-        `batches` are the commits' parsed placeholders. `verify` checks a batch that would begin a
-        transaction. Commits to an `unreadable` log get NOT_ENOUGH_REPLICAS. A batch with a producer
-        id is EARLY while its log's producers are not loaded, even on its last try.
+        A batch with a producer id gets EARLY while its log's producers are not loaded, even on the
+        broker's last try.
+
+        Args:
+            batches: The parsed placeholder of each commit.
+            verify: Checks a batch that would begin a transaction.
+            unreadable: The damaged logs. Their commits get NOT_ENOUGH_REPLICAS.
         """
         now_ms = self._clock.now_ms()
         self._last_commit_epoch = self.wal_epoch
@@ -185,15 +191,15 @@ class Sequencer:
     def end_transaction(self, key: LogKey, request: EndRequest) -> Result:
         """Appends a transaction's marker to one log, and returns its offset or an error code.
 
-        The marker is refused if the producer's open transaction in the log is older than the
-        request's, because it would then decide an earlier transaction whose own marker is lost. A
-        log whose producers could not be loaded gets NOT_ENOUGH_REPLICAS.
+        A log whose producers could not be loaded gets NOT_ENOUGH_REPLICAS.
         """
         if (log := self.logs.get(key)) is None:
             return _UNKNOWN
         if not log.has_producers:
             return _UNREADABLE
         producer = log.producers.peek(request.producer_id)
+        # No batch of this transaction has an epoch below `batch_epoch`. An open transaction with a
+        # lower epoch is thus an earlier one whose marker is lost, and this marker must not end it.
         if (
             producer
             and producer.txn_first_offset is not None
@@ -230,8 +236,10 @@ class Sequencer:
         No bound ever falls. The proposal is ignored if its leader epoch is stale, or if one of its
         offsets is past the published end.
         """
-        if (log := self.logs.get(key)) is None or proposed == (current := log.bounds):
+        log = self.logs.get(key)
+        if log is None or proposed == log.bounds:
             return
+        current = log.bounds
         highest_offset = max(proposed.log_start_offset, proposed.released_offset)
         if (
             proposed.leader_epoch < current.leader_epoch
@@ -254,13 +262,18 @@ class Sequencer:
     def advance(self, wal_epoch: int, floor: int) -> None:
         """Adopts the cluster's WAL epoch, and records its floor: the newest epoch that takes no commits.
 
-        Both are times in milliseconds. A shard with a commit above its own floor records every rise
-        of the floor. An idle shard waits until the floor has risen by `_IDLE_FLOOR_MS`, or by twice
-        its distance from the current epoch if that is less.
+        Both values are times in milliseconds. Recording a floor costs a round and a checkpoint. A
+        shard with commits above its recorded floor records every rise, so that their WAL files can
+        be deleted. An idle shard waits for a larger rise.
         """
         self.wal_epoch = max(self.wal_epoch, wal_epoch, floor + 1)
-        lag_ms, is_idle = floor - self.results.floor, self._last_commit_epoch <= self.results.floor
-        if lag_ms >= (min(_IDLE_FLOOR_MS, 2 * (self.wal_epoch - floor)) if is_idle else 1):
+        recorded_floor = self.results.floor
+        is_idle = self._last_commit_epoch <= recorded_floor
+        min_rise_ms = 1
+        if is_idle:
+            commit_window_ms = self.wal_epoch - floor
+            min_rise_ms = min(_IDLE_FLOOR_MS, 2 * commit_window_ms)
+        if floor - recorded_floor >= min_rise_ms:
             self.results.raise_floor(floor)
             self._add_entry(NO_LOG, encode_floor(floor))
 
@@ -283,11 +296,13 @@ class Sequencer:
         """
         now_ms = self._clock.now_ms()
         for key, entry in entries:
-            if (log := self.logs.get(key)) is None or entry[0] in _NO_LOG_STATE:
+            log = self.logs.get(key)
+            # An entry's first byte is its kind. Some kinds change nothing in their log.
+            if log is None or entry[0] in _NO_LOG_STATE:
                 continue
             if entry[0] == Kind.BOUNDS:
                 log.bounds = Bounds.decode(entry)
-            else:
+            else:  # The entry is a batch or a marker.
                 _replay_append(log, entry, wal_epoch, now_ms)
                 if not log.has_producers:
                     self._awaiting_producers[log] = None
@@ -309,11 +324,14 @@ class Sequencer:
         between short steps.
         """
         now_ms, expiration_ms = expiry_time_ms(self._clock), self._producer_expiration_ms
-        # A changed log is scanned only once its oldest producer is overdue by 1 %, so that one scan
-        # removes many producers.
-        overdue_ms = now_ms - expiration_ms - (expiration_ms // 100 if logs is None else 0)
-        work = 0
-        for log in [*self._unsaved, *self._changed_in_round] if logs is None else logs:
+        overdue_ms = now_ms - expiration_ms
+        if logs is None:
+            logs = [*self._unsaved, *self._changed_in_round]
+            # A changed log is scanned only once its oldest producer is overdue by 1 % of the
+            # expiration time, so that one scan removes many producers.
+            overdue_ms -= expiration_ms // 100
+        work = 0  # The cost since the last yield. Scanning one producer costs 1.
+        for log in logs:
             producers = log.producers
             if producers.oldest_ms <= overdue_ms:
                 work += len(producers)
@@ -355,12 +373,13 @@ class Sequencer:
     def save_logs(self) -> Iterator[None]:
         """Adds the changed logs to the checkpoint that has begun.
 
-        This generator yields between short steps. If a log is about to change meanwhile, it is
-        added just before its change.
+        This generator yields between short steps, so commits may run meanwhile. If a commit is
+        about to change a log that is not added yet, `_save_before_change` adds the log first.
         """
         work = 0
         while self._to_save:
-            work += self._save(self._to_save.popitem()[0])
+            log, _ = self._to_save.popitem()
+            work += self._save(log)
             if work >= _STEP_WORK:
                 work = 0
                 yield
@@ -394,7 +413,10 @@ class Sequencer:
         draft = self._draft
         assert draft is not None
         stored, is_whole, chunks = log.save(draft.budget)
-        (draft.logs if is_whole else draft.amended).append(stored)
+        if is_whole:
+            draft.logs.append(stored)
+        else:
+            draft.amended.append(stored)  # It has only the producers that have changed.
         draft.chunks += chunks
         return _LOG_WORK + len(stored.producers) // 100
 
@@ -416,24 +438,29 @@ class Sequencer:
         if (log := self.logs.get(commit.key)) is None:
             return _UNKNOWN
         coordinates, results = encoded_coordinates(commit.placeholder), self.results
-        if not results.floor < (wal_epoch := wal_epoch_of(coordinates)) <= self.wal_epoch:
+        wal_epoch = wal_epoch_of(coordinates)
+        if not results.floor < wal_epoch <= self.wal_epoch:
             return _WRONG_EPOCH
-        if (result := results.find(coordinates)) is None:
-            if not log.has_producers and batch.producer_id >= 0:
-                log.patient_until_ms = now_ms + _PATIENCE_MS
-                return _EARLY
-            if not log.producers.is_continued_by(batch):
-                if commit.is_last_try and now_ms < log.patient_until_ms:
-                    # Its predecessor may have just been deferred while the producers were loading.
-                    commit = commit._replace(is_last_try=False)
-                result = self._result_without_append(log, commit, batch, verify)
-            if result is None:
-                result = self._append(log, commit, batch, wal_epoch, now_ms)
-            elif result[0] == Code.EARLY:
-                return _EARLY
-            else:
-                self._add_entry(log.key, Outcome(coordinates, *result).encode())
-            results.add(coordinates, result)
+        result = results.find(coordinates)  # Error code, base offset and log append time.
+        if result is not None:
+            return Result(*result, log.bounds.log_start_offset)
+        if not log.has_producers and batch.producer_id >= 0:
+            # The batch is deferred until the producers are loaded. Its successors will find a gap
+            # in the sequence, so for a while they may keep waiting even on their last try.
+            log.patient_until_ms = now_ms + _PATIENCE_MS
+            return _EARLY
+        # A batch that is plainly its producer's next one needs no further check.
+        if not log.producers.is_continued_by(batch):
+            if commit.is_last_try and now_ms < log.patient_until_ms:
+                commit = commit._replace(is_last_try=False)
+            result = self._result_without_append(log, commit, batch, verify)
+        if result is None:
+            result = self._append(log, commit, batch, wal_epoch, now_ms)
+        elif result[0] == Code.EARLY:
+            return _EARLY
+        else:
+            self._add_entry(log.key, Outcome(coordinates, *result).encode())
+        results.add(coordinates, result)
         return Result(*result, log.bounds.log_start_offset)
 
     def _result_without_append(
@@ -445,7 +472,9 @@ class Sequencer:
         A duplicate gets the offset of its `original`.
         """
         if self._is_early(log, commit, batch):
-            return Code.KAFKA_STORAGE_ERROR if commit.is_last_try else Code.EARLY, _UNSET, _UNSET
+            if commit.is_last_try:
+                return Code.KAFKA_STORAGE_ERROR, _UNSET, _UNSET
+            return Code.EARLY, _UNSET, _UNSET
         try:
             original = log.producers.check(batch, AppendOrigin.CLIENT)
         except ProducerError as error:
@@ -454,6 +483,7 @@ class Sequencer:
             time_ms = original.timestamp_ms if commit.log_append_time else _UNSET
             return Code.NONE, original.first_offset, time_ms
         if batch.is_transactional and not self.is_open(log.key, batch):
+            # The batch would begin a transaction in this log. A code of 0 allows that.
             code = verify(log.key, batch)
             return (code, _UNSET, _UNSET) if code else None
         return None
@@ -465,35 +495,37 @@ class Sequencer:
         succeeded. Any other batch waits while there is a gap in its producer's sequence.
         """
         if batch.producer_id < 0:
-            predecessor_result = (
-                self.results.find(commit.predecessor) if commit.has_predecessor else None
-            )
-            return commit.has_predecessor and (
-                predecessor_result is None or predecessor_result[0] != Code.NONE
-            )
+            if not commit.has_predecessor:
+                return False
+            predecessor_result = self.results.find(commit.predecessor)
+            # A result's first field is its error code.
+            return predecessor_result is None or predecessor_result[0] != Code.NONE
         producer = log.producers.peek(batch.producer_id)
         if not has_sequence_gap(producer, batch):
             return False
         if commit.has_predecessor or not commit.is_last_try:
             return True
-        # On the last try, a known producer's gap is left to the check of its state, which refuses
-        # it. An unknown producer may have expired, so its oldest outstanding batch may proceed.
+        # This is the broker's last try, and the broker knows of no earlier batch to wait for.
+        if producer is not None:
+            return False  # The check of the producer's state then refuses the gap.
+        # The producer is unknown and may have expired, so its oldest outstanding batch may proceed.
         coordinates = encoded_coordinates(commit.placeholder)
-        return producer is None and not self._unknown_producers.is_oldest(
-            log.key, batch, coordinates
-        )
+        return not self._unknown_producers.is_oldest(log.key, batch, coordinates)
 
     def _append(
         self, log: CoordinatedLog, commit: Commit, batch: RecordBatch, wal_epoch: int, now_ms: int
     ) -> RememberedResult:
         """Appends a batch at the log's end, adds its entry to the open round, and returns its result."""
-        offset, entry = log.end_offset, bytearray(_BATCH + commit.placeholder)
+        offset = log.end_offset
+        # An entry is one byte for its kind, then the placeholder, whose header gets the offset.
+        entry = bytearray(_BATCH + commit.placeholder)
         patch_header(entry, _KIND_BYTES, offset, log.bounds.leader_epoch)
         if commit.log_append_time:
             patch_max_timestamp_and_type(entry, _KIND_BYTES, now_ms)
-        if self._to_save:
+        if self._to_save:  # A checkpoint is in progress, and needs the state before this append.
             self._save_before_change(log)
-        log.append(frozen := bytes(entry), batch, now_ms, wal_epoch)
+        frozen = bytes(entry)
+        log.append(frozen, batch, now_ms, wal_epoch)
         self._add_log_entry(log, frozen)
         return _NONE, offset, now_ms if commit.log_append_time else _UNSET
 
@@ -530,7 +562,7 @@ def _replay_append(log: CoordinatedLog, entry: bytes, wal_epoch: int, now_ms: in
             f"the journal continues {log_name(log.key)} at offset {batch.base_offset}, not at its end"
             f" {log.end_offset}; run `aquifer metadata rebuild` on an empty database"
         )
-    if entry[0] == Kind.BATCH:
+    if entry[0] == Kind.BATCH:  # A batch has the epoch of its WAL file, and a marker the round's.
         wal_epoch = wal_epoch_of(encoded_coordinates(entry[_KIND_BYTES:]))
     has_append_time = batch.is_control or batch.timestamp_type is TimestampType.LOG_APPEND_TIME
     log.append(entry, batch, batch.max_timestamp_ms if has_append_time else now_ms, wal_epoch)

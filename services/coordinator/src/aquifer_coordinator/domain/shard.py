@@ -117,14 +117,17 @@ class Shard:
             load_producers=partial(self.loader.load_producers, is_urgent=False),
         )
         if _is_new(info):
-            # A new shard acknowledges nothing until the mirror has its floor (rule J8).
+            # A rebuild knows of a shard only from the mirror. So a new shard first writes its floor
+            # in a round, and acknowledges nothing until the mirror has that round (rule J8).
             self.sequencer.restate_floor()
             self.journal.await_next_mirror()
         self._ports = ports
         self._checkpoint_soon = checkpoint_soon
         self._verifications = Verifications()
-        self._waiting_weight = 0
+        self._waiting_weight = 0  # The items of the requests in progress, plus overhead for each.
         self._expiration_ms = options.producer_id_expiration_ms
+        # The logs that must not be unloaded: those used since `_last_unload_s`, and those of each
+        # request in progress.
         self._recently_used: set[LogKey] = set()
         self._held_by_requests: dict[object, Collection[LogKey]] = {}
         self._last_unload_s = ports.clock.monotonic_s()
@@ -139,6 +142,7 @@ class Shard:
         """
         keys: set[LogKey] = set()
         for written in tail.rounds:
+            # An entry's first byte is its kind. A notice concerns a log of another shard.
             keys.update(key for key, entry in written.entries() if entry[0] != Kind.NOTICE)
             await asyncio.sleep(0)
         await self._load(keys)
@@ -164,8 +168,7 @@ class Shard:
     def advance(self, wal_epoch: int, floor: int) -> None:
         """Adopts the cluster's WAL epoch and floor, and frees idle sessions and logs. Call it periodically.
 
-        A new epoch triggers a checkpoint. Every `_IDLE_LOG_S`, the logs that nothing has used since
-        the previous time are unloaded.
+        A new epoch triggers a checkpoint. Idle logs are unloaded every `_IDLE_LOG_S`.
         """
         is_new_epoch = wal_epoch > self.sequencer.wal_epoch
         self.sequencer.advance(wal_epoch, floor)
@@ -175,17 +178,19 @@ class Shard:
         self.feed.end_sessions()
         now_s = self._ports.clock.monotonic_s()
         if now_s - self._last_unload_s >= _IDLE_LOG_S:
-            used, self._recently_used, self._last_unload_s = self._recently_used, set(), now_s
-            used.update(*self._held_by_requests.values())
-            self.sequencer.unload(
-                lambda key: (
-                    not (
-                        key in used
-                        or self.feed.is_followed(key)
-                        or self.loader.is_loading_producers(key)
-                    )
-                )
-            )
+            self._last_unload_s = now_s
+            self._unload_idle_logs()
+
+    def _unload_idle_logs(self) -> None:
+        """Unloads the logs that no request has used since the last call, and that nothing needs."""
+        used, self._recently_used = self._recently_used, set()
+        used.update(*self._held_by_requests.values())
+
+        def is_idle(key: LogKey) -> bool:
+            is_in_use = key in used or self.feed.is_followed(key)
+            return not is_in_use and not self.loader.is_loading_producers(key)
+
+        self.sequencer.unload(is_idle)
 
     async def expire_quiet_producers(self) -> None:
         """Removes the expired producers of logs that get no batches, loading those logs if necessary.
@@ -199,7 +204,7 @@ class Shard:
             await self._load(keys)
             for log in self._loaded(keys):
                 await self.loader.load_producers([log], is_urgent=False)
-                if not log.has_producers:
+                if not log.has_producers:  # Its stored producers are corrupt.
                     continue
                 budget_bytes -= log.stored_bytes
                 await in_steps(self.sequencer.expire_producers([log]))
@@ -229,7 +234,7 @@ class Shard:
         """
         sequencer, keys = self.sequencer, [commit.key for commit in commits]
         self.batches += len(commits)
-        self.journal.mirror.count_file()
+        self.journal.mirror.count_file()  # The count of commits limits overlapping mirror uploads.
         with self._admit(len(commits)), self._holding(keys):
             batches = [parse_placeholder(commit.placeholder) for commit in commits]
             await self._learn_epoch(commits)
@@ -240,6 +245,7 @@ class Shard:
                 for key, batch in zip(keys, batches, strict=True)
                 if batch.is_transactional and not sequencer.is_open(key, batch)
             }
+            # A marker may end a transaction while its state is being read, so markers are tracked.
             with self._verifications.track(new_transactions) as verification:
                 if new_transactions:
                     await verification.read(ids, self._ports.get_transaction)
@@ -257,9 +263,9 @@ class Shard:
     ) -> list[Result]:
         """Appends a transaction's marker to each log, and returns the results once those are durable.
 
-        `other_logs` has the transaction's logs in other shards, each with an end offset that its
-        mirror has reached. They get *notices* in this shard's journal, from which a rebuild can
-        write their markers.
+        `other_logs` has the transaction's logs in other shards, each with an end offset that the
+        other shard has mirrored. This shard's journal records a *notice* for each of those logs. If
+        the other shard's marker is lost, a rebuild writes it from the notice.
         """
         with self._admit(len(keys) + len(other_logs)), self._holding(keys):
             await self._load(keys)
@@ -268,6 +274,7 @@ class Shard:
             self.sequencer.add_notices(other_logs, request)
             results = []
             for key in keys:
+                # A commit that is verifying this producer's transaction must not trust its result.
                 self._verifications.note_marker(key, request.producer_id)
                 results.append(self.sequencer.end_transaction(key, request))
             await self.journal.flush()
@@ -303,7 +310,8 @@ class Shard:
         The broker's `session` is created if `opens` is set, and stops following the `forgotten`
         logs. If there is no update, the call waits up to `max_wait_s` for one.
         """
-        with self._holding(keys := [position[0] for position in positions]):
+        keys = [position.key for position in positions]
+        with self._holding(keys):
             await self._load(keys)
         self._check_open()
         self.feed.update_session(session, positions, forgotten, opens)
@@ -325,10 +333,16 @@ class Shard:
         with self._admit(len(keys)), self._holding(keys):
             await self._load(keys)
             logs = list(map(self.sequencer.logs.get, keys))
-            await (self.journal.flush() if mirrored else self.journal.confirm())
+            if mirrored:
+                await self.journal.flush()
+            else:
+                await self.journal.confirm()  # Unlike `flush`, this never waits for the mirror.
         ends = [-1 if log is None else log.published.end_offset for log in logs]
-        if mirrored:
-            await (self.journal.mirror.flush_paced() if paced else self.journal.mirror.flush())
+        # With a protected database, `journal.flush` has not waited for the mirror.
+        if mirrored and paced:
+            await self.journal.mirror.flush_paced()
+        elif mirrored:
+            await self.journal.mirror.flush()
         return ends
 
     async def _learn_epoch(self, commits: Sequence[Commit]) -> None:
@@ -362,13 +376,15 @@ class Shard:
         ]
         if not lacking:
             return
-        # `patient_until_ms` is set once a log's batch has got EARLY. Such a log has had its wait.
+        # A log's producers are waited for only once. If a batch has already got EARLY for lack of
+        # them, the log's `patient_until_ms` is set.
         not_yet_awaited = [log for log in lacking if not log.patient_until_ms]
         loader.request_producers(lacking)
+        # The wait is longer if all batches of the commit need it, since it then delays no other.
+        do_all_batches_wait = len(not_yet_awaited) == len(keys)
+        wait_s = _SOLE_WAIT_S if do_all_batches_wait else _SHARED_WAIT_S
         with suppress(TimeoutError, AquiferError):
-            async with asyncio.timeout(
-                _SOLE_WAIT_S if len(not_yet_awaited) == len(keys) else _SHARED_WAIT_S
-            ):
+            async with asyncio.timeout(wait_s):
                 await loader.load_producers(not_yet_awaited)
 
     @contextmanager
@@ -426,14 +442,14 @@ async def check_takeover(info: ShardInfo, tail: JournalTail, ports: ShardPorts) 
         NotLeaderError: The lease has ended.
         CorruptDataError: The rounds do not lead to the head.
     """
-    last_sequences: dict[int, int] = {}
+    last_sequences: dict[int, int] = {}  # Shard -> its last round in the mirror.
     for mirror_object in await ports.mirror.objects():
         last_sequences[mirror_object.shard] = max(
             last_sequences.get(mirror_object.shard, 0), mirror_object.last_sequence
         )
     mirrored_sequence = last_sequences.pop(info.shard, 0)
-    # The other shards are checked too, because a shard that the database has lost entirely would
-    # never be taken over, and so never be checked.
+    # `require_round` raises if the database lacks a round. The other shards are checked too,
+    # because a shard that the database has lost entirely would never have a takeover of its own.
     for shard, sequence in last_sequences.items():
         await ports.store.require_round(shard, sequence)
     if mirrored_sequence > info.head.sequence:
@@ -443,8 +459,8 @@ async def check_takeover(info: ShardInfo, tail: JournalTail, ports: ShardPorts) 
     try:
         await tail.complete(info)
     except CorruptDataError:
-        # A later owner's rounds cause the same error. In that case, this check of the lease and
-        # the head raises `NotLeaderError` instead.
+        # The journal may be intact, but have rounds from a later owner. An append without a round
+        # only checks the lease and the head, and in that case raises `NotLeaderError` instead.
         await ports.store.append(Lease(info.shard, info.term), info.head, None)
         raise
 

@@ -50,8 +50,10 @@ class JournalTail:
         async with self._reading:
             # Within one term, an earlier read may have found rounds that are newer than `info`.
             is_ahead = self.head.sequence > info.head.sequence and info.term == self._term
-            if self.head != info.head and not is_ahead and not await self._continue(info):
-                await self._start_over(info)
+            if self.head != info.head and not is_ahead:
+                has_reached_head = await self._continue(info)
+                if not has_reached_head:
+                    await self._start_over(info)
             self._follow_checkpoint(info)
 
     async def complete(self, info: ShardInfo) -> None:
@@ -63,7 +65,11 @@ class JournalTail:
                 raise _incomplete(info)
 
     async def _continue(self, info: ShardInfo) -> bool:
-        """Reads the rounds after `head`, and returns whether they continue it up to the head in `info`."""
+        """Reads the rounds after `self.head`, and returns whether they reach `info.head`.
+
+        Returns False if nothing has been read yet, if the tail is not behind `info.head`, or if a
+        round does not follow on from the one before it. The caller must then start over.
+        """
         if not 0 < self.head.sequence < info.head.sequence:
             return False
         async with aclosing(self._store.rounds(info.shard, self.head.sequence)) as rounds:
@@ -88,7 +94,7 @@ class JournalTail:
         if self.head.sequence < info.head.sequence:
             if info.checkpoint_sequence < info.head.sequence:
                 raise _incomplete(info)
-            self.head = info.head
+            self.head = info.head  # The checkpoint covers the missing rounds.
 
     def _add(self, written: Round, info: ShardInfo) -> None:
         self.results.add_round(written)

@@ -24,6 +24,7 @@ class Verification:
 
     def __init__(self, begun: Collection[tuple[LogKey, int]]) -> None:
         self._unmarked = set(begun)
+        # Producer id -> its transaction as it was read, and the logs that the transaction includes.
         self._states: dict[int, tuple[Transaction, set[LogKey]]] = {}
 
     async def read(self, ids: Mapping[int, str], get: GetTransaction) -> None:

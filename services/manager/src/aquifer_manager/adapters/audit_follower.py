@@ -63,6 +63,8 @@ class _Copy:
         self.topics: dict[str, Topic] = {}
         self.brokers: dict[int, Broker] = {}
         self.defaults: list[ClusterDefault] = []
+        # `known` and `stored` are keyed by topic id, then by partition. Known bounds come with the
+        # version of their record.
         self.known: dict[str, dict[Key, tuple[int, KnownBounds]]] = {}
         self.stored: dict[str, dict[Key, StoredOffsets]] = {}
         self.led: Mapping[Key, LedOffsets] = {}
@@ -78,7 +80,7 @@ class _Copy:
         previous_topics = self.topics
         if change.HasField("snapshot"):
             self.topics, self.brokers = {}, {}
-        for topic_id in change.delta.deleted_topic_ids:
+        for topic_id in change.delta.deleted_topic_ids:  # For a snapshot, `delta` is empty.
             self.topics.pop(topic_id, None)
         for broker_id in change.delta.removed_broker_ids:
             self.brokers.pop(broker_id, None)
@@ -91,7 +93,8 @@ class _Copy:
             self.brokers[broker.broker_id] = Broker.FromString(broker.SerializeToString())
         self.defaults = list(map(default_from_pb, content.defaults))
         self.version = change.version
-        for deleted_id in (self.known.keys() | self.stored.keys()) - self.topics.keys():
+        cached_ids = self.known.keys() | self.stored.keys()
+        for deleted_id in cached_ids - self.topics.keys():
             self.known.pop(deleted_id, None)
             self.stored.pop(deleted_id, None)
 
@@ -100,7 +103,7 @@ class _Copy:
         if not sent.is_partial:
             return sent
         if (cached := self.topics.get(sent.topic_id)) is None:
-            self.version = 0
+            self.version = 0  # Version 0 makes the next survey ask for a snapshot.
             raise UnavailableError(
                 "a change names an unknown topic; the next audit reads a snapshot"
             )
@@ -126,7 +129,7 @@ class AuditFollower:
         self._clock = clock
         self._copy = _Copy()
         self._cache_expires_s = 0.0
-        self._turn = asyncio.Lock()
+        self._turn = asyncio.Lock()  # Surveys run one at a time.
 
     async def survey(self) -> Survey:
         """Surveys all topics, and returns evidence only for the partitions that fail the audit.
@@ -153,8 +156,8 @@ class AuditFollower:
         version = await self._note_changes()
         cache, surveyor = self._copy, self._surveyor
         await self._follow_cluster(version)
-        # Only the topics whose known bounds are missing or stale are read.
-        for topic_ids in _pages(cache.topics.keys() - (cache.known.keys() - cache.stale_known)):
+        with_current_bounds = cache.known.keys() - cache.stale_known
+        for topic_ids in _pages(cache.topics.keys() - with_current_bounds):
             known = await surveyor.bounds.known("", topic_ids)
             cache.known |= _by_topic(topic_ids, known)
             cache.due.update(topic_ids)
@@ -162,33 +165,40 @@ class AuditFollower:
         # The cluster metadata is refreshed again, because the bounds must not be newer than the
         # leader epochs that they are compared with.
         await self._follow_cluster(await self._note_changes())
-        if cache is not self._copy:
+        if cache is not self._copy:  # `_note_changes` has discarded the cache.
             return None
-        led, findings = await surveyor.ask_leaders("", cache.version, cache.brokers.values())
+        led, leader_findings = await surveyor.ask_leaders("", cache.version, cache.brokers.values())
         async for topic_id in _differences(cache.led, led):
             cache.due.add(topic_id)
         cache.led = led
+        # The stored offsets must not be older than the leaders' reports, so look for changes again.
         await self._note_changes()
         if cache is not self._copy:
             return None
-        for topic_ids in _pages(cache.topics.keys() - (cache.stored.keys() - cache.stale_stored)):
+        with_current_offsets = cache.stored.keys() - cache.stale_stored
+        for topic_ids in _pages(cache.topics.keys() - with_current_offsets):
             cache.stored |= _by_topic(topic_ids, await surveyor.stored("", topic_ids))
             cache.due.update(topic_ids)
         cache.stale_stored.clear()
-        findings[:0] = default_findings(cache.defaults, list(cache.topics.values()))
-        findings[:0] = withheld_findings(cache.brokers.values(), cache.topics.values())
+        findings = [
+            *withheld_findings(cache.brokers.values(), cache.topics.values()),
+            *default_findings(cache.defaults, list(cache.topics.values())),
+            *leader_findings,
+        ]
         return await self._compare(findings)
 
     async def _compare(self, findings: list[Finding]) -> Survey:
-        """Compares the topics that are due, and returns the survey with `findings` and any new ones.
+        """Compares the topics in `cache.due`, and returns a survey with `findings` and any new ones.
 
-        A topic with a failing partition or a recorded loss stays due.
+        A topic stays due if a partition fails the audit or has a recorded loss, so that the next
+        survey reports the problem again.
         """
-        cache, failing = self._copy, dict[TopicIdPartition, OffsetEvidence]()
+        cache = self._copy
+        failing: dict[TopicIdPartition, OffsetEvidence] = {}
         # If segments are recorded in the metadata topic, their changes leave no trace in the
         # database, so every topic is due.
         due = cache.topics.keys() if self._surveyor.uses_metadata_topic else cache.due
-        still_due = set()
+        still_due: set[str] = set()
         for topic_ids in _pages(due & cache.known.keys()):
             cluster = ClusterSnapshot(
                 brokers=cache.brokers.values(), topics=[cache.topics[key] for key in topic_ids]
@@ -199,7 +209,9 @@ class AuditFollower:
             failing |= failing_in_page
             findings += survey.findings
             still_due |= {str(partition.topic_id) for partition in failing_in_page}
-            still_due |= {key[0] for key, (_, bounds) in known.items() if bounds.losses}
+            for (topic_id, _), (_, bounds) in known.items():
+                if bounds.losses:
+                    still_due.add(topic_id)
         cache.due = still_due
         partition_count = sum(len(topic.partitions) for topic in cache.topics.values())
         return Survey(failing, findings, partition_count)
@@ -254,7 +266,8 @@ async def _differences(
     """Yields the topic id of each partition whose leader's report has changed, appeared or vanished."""
     for count, key in enumerate(before.keys() | after.keys(), 1):
         if before.get(key) != after.get(key):
-            yield key[0]
+            topic_id, _ = key
+            yield topic_id
         if not count % _PARTITIONS_PER_STEP:
             await asyncio.sleep(0)
 

@@ -72,10 +72,12 @@ class Surveyor:
 
     async def survey(self, name: str) -> Survey:
         """Gathers the evidence for one topic, or for all topics if the name is empty."""
+        # The known bounds are read first, so that they are not newer than the leaders' reports.
         known = await self.bounds.known(name)
         cluster = await self._service.snapshot_message()
         topics = [topic for topic in cluster.snapshot.topics if name in ("", topic.name)]
         defaults = list(map(default_from_pb, cluster.snapshot.defaults))
+        # Disputed config defaults concern the whole cluster, so a survey of one topic omits them.
         findings = [] if name else list(default_findings(defaults, topics))
         led, leader_findings = await self.ask_leaders(
             name, cluster.version, cluster.snapshot.brokers
@@ -119,19 +121,15 @@ class Surveyor:
         topics = [topic for topic in cluster.topics if name in ("", topic.name)]
         gaps, evidence = gaps_by_partition(cluster), {}
         for topic in topics:
-            topic_id, is_tiered = (
-                KafkaUuid.parse(topic.topic_id),
-                is_true(topic.configs, REMOTE_STORAGE_ENABLE),
-            )
+            topic_id = KafkaUuid.parse(topic.topic_id)
+            is_tiered = is_true(topic.configs, REMOTE_STORAGE_ENABLE)
             for number in range(len(topic.partitions)):
-                key, partition = (
-                    (topic.topic_id, number),
-                    TopicIdPartition(topic_id, topic.name, number),
-                )
+                key = (topic.topic_id, number)
+                partition = TopicIdPartition(topic_id, topic.name, number)
                 stored_offsets = stored.get(key, StoredOffsets())
+                is_coordinated = stored_offsets.HasField("released_offset")
                 # Only a leader knows what a tiered partition's replicas hold. A partition without
                 # a leader is a finding by itself.
-                is_coordinated = stored_offsets.HasField("released_offset")
                 if is_coordinated or (is_tiered and key in led):
                     partition_evidence = evidence_from_pb(
                         stored_offsets, led.get(key), gaps.get(key, ())
@@ -143,7 +141,8 @@ class Surveyor:
                     evidence[partition] = OffsetEvidence(tiered=range(0))
                 if not number % _PARTITIONS_PER_STEP:
                     await asyncio.sleep(0)
-        return Survey(evidence, await self.bounds.check(name, known, cluster, led, stored))
+        loss_findings = await self.bounds.check(name, known, cluster, led, stored)
+        return Survey(evidence, loss_findings)
 
     async def _ask(
         self, broker: Broker, request: ListLedOffsetsRequest, led: dict[_Key, LedOffsets]
@@ -158,12 +157,8 @@ class Surveyor:
             async with self._connect_broker(broker.broker_log_address) as channel:
                 logs = BrokerLogClient(channel, deadline_s=_BROKER_DEADLINE_S)
                 async for page in logs.list_led_offsets.retrying(False).send(request):
-                    led.update(
-                        {
-                            (offsets.topic_id, offsets.partition): offsets
-                            for offsets in page.partitions
-                        }
-                    )
+                    for offsets in page.partitions:
+                        led[offsets.topic_id, offsets.partition] = offsets
                     findings += map(finding_from_pb, page.findings)
         except AquiferError as error:
             cause = f"audit: the partitions of {name} are not checked"
@@ -199,5 +194,6 @@ class Surveyor:
             if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
             for epoch, (first, last) in segment.epoch_ranges().items()
         ]
-        start = max(evidence.tiered.start, await self._metadata.earliest_log_offset(partition) or 0)
+        recorded_log_start = await self._metadata.earliest_log_offset(partition) or 0
+        start = max(evidence.tiered.start, recorded_log_start)
         return replace(evidence, segments=segments, tiered=range(start, evidence.tiered.stop))

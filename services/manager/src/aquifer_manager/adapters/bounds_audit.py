@@ -70,11 +70,11 @@ class BoundsAudit:
     ) -> list[Finding]:
         """Records the bounds that have changed, and returns a finding for each recorded loss.
 
-        `name` selects one topic, or all if it is empty. If a log start was declared after `known`
-        was read, the partition's record has another version and is left unchanged. A recovery
-        rehearsal gets no findings.
+        `name` selects one topic, or all if it is empty. A recovery rehearsal gets no findings,
+        because it is bound to lack records.
         """
-        changed, with_losses = list[pb.KnownBounds](), dict[Key, KnownBounds]()
+        changed: list[pb.KnownBounds] = []
+        with_losses: dict[Key, KnownBounds] = {}
         # The metadata topic, which has `STATE_CONFIG`, is skipped: a rebuild retires it, and the
         # offsets of the segments that it records are audited anyway.
         topics = {
@@ -92,12 +92,7 @@ class BoundsAudit:
                 with_losses[key] = before
             if not count % _PARTITIONS_PER_STEP:
                 await asyncio.sleep(0)
-        for start in range(0, len(changed), BOUNDS_PER_MESSAGE):
-            response = await self._metadata.record_known_bounds(
-                bounds=changed[start : start + BOUNDS_PER_MESSAGE]
-            )
-            for recorded in response.with_losses:
-                with_losses[recorded.topic_id, recorded.partition] = bounds_from_pb(recorded)
+        with_losses |= await self._record(changed)
         if not with_losses or await self._is_rehearsal_now():
             return []
         return [
@@ -107,6 +102,21 @@ class BoundsAudit:
                 TopicIdPartition(KafkaUuid.parse(topic_id), topics[topic_id].name, number)
             )
         ]
+
+    async def _record(self, changed: list[pb.KnownBounds]) -> dict[Key, KnownBounds]:
+        """Stores changed bounds, and returns the database's bounds of those logs that have losses.
+
+        The database skips a partition whose record has got a new version since it was read. That
+        happens if a new log start was declared meanwhile.
+        """
+        with_losses: dict[Key, KnownBounds] = {}
+        for start in range(0, len(changed), BOUNDS_PER_MESSAGE):
+            response = await self._metadata.record_known_bounds(
+                bounds=changed[start : start + BOUNDS_PER_MESSAGE]
+            )
+            for recorded in response.with_losses:
+                with_losses[recorded.topic_id, recorded.partition] = bounds_from_pb(recorded)
+        return with_losses
 
     async def _is_rehearsal_now(self) -> bool:
         """Whether this cluster is a recovery rehearsal, which a read-only storage service indicates.
@@ -132,12 +142,16 @@ def _partitions(topics: Mapping[str, Topic]) -> Iterator[tuple[Topic, Key]]:
 def _seen(
     topic: Topic, led: LedOffsets | None, stored: pb.StoredOffsets | None
 ) -> SeenBounds | None:
-    """Returns the bounds that a partition's leader reported, or None if it reported none or is stale."""
+    """Returns the bounds that a partition's leader has reported.
+
+    Returns None if there is no report, or if the report is from an earlier leader epoch.
+    """
     if led is None or not led.HasField("bounds"):
         return None
     bounds, epochs = led.bounds, list(led.bounds.latest_epochs)
     if bounds.leader_epoch < topic.partitions[led.partition].leader_epoch:
         return None
+    # The highest log start among the replicas is unknown until each has fetched in this epoch.
     highest_start_offset = None
     if bounds.HasField("highest_log_start_offset"):
         # A log start that the manager has recorded counts even before the replicas have applied it.

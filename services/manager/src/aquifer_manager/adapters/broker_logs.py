@@ -52,9 +52,10 @@ class GrpcBrokerLogs:
             lineages: A cache of each partition's leader epochs from its last description, so that a
                 broker need not send them again. It has only long lineages, and may be shared
                 between brokers.
-            incarnation_check: Is called before a request, and returns a check for the incarnation
-                in the response. That check raises if the broker has restarted. By default, every
-                incarnation passes.
+            incarnation_check: Detects a restart of the broker, whose *incarnation* identifies one
+                run of its process. It is called before a request, and returns a function. That
+                function takes the response's incarnation, and raises if the broker has restarted.
+                The default function, `str`, never raises.
         """
         self._lineages = _new_lineages() if lineages is None else lineages
         self._incarnation_check = incarnation_check
@@ -74,7 +75,11 @@ class GrpcBrokerLogs:
         return await in_halves_if_too_large(self._describe_logs, queries)
 
     async def _describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
-        """Describes the logs in one call. Cached leader epochs are not sent again, but added locally."""
+        """Describes the logs in one call.
+
+        The request says which leader epochs are cached here. The broker omits those, and they are
+        added back from the cache. Only a long list of epochs is worth caching.
+        """
         known_epochs = [self._lineages.get(query.topic_id_partition, ()) for query in queries]
         request = pb.DescribeLogsRequest(
             logs=map(query_with_known_epochs, queries, known_epochs, strict=True)
@@ -82,7 +87,7 @@ class GrpcBrokerLogs:
         check_incarnation = self._incarnation_check()
         with self._unresponsive.watched():
             answer = await self._broker.describe_logs.within(self._call_timeout_s).send(request)
-        check_incarnation(answer.incarnation)
+        check_incarnation(answer.incarnation)  # Raises if the broker has restarted.
         if len(answer.logs) != len(queries):
             raise InternalError(f"requested {len(queries)} logs, received {len(answer.logs)}")
         logs = list(map(description_with_known_epochs, answer.logs, known_epochs, strict=True))
@@ -153,6 +158,7 @@ class GrpcBrokerLogs:
             log_start_offset=log_start_offset,
             highest_remote_offset=highest_remote_offset,
             latest_epoch=latest_epoch,
+            # Tells a broker of the previous release that this manager calls `DeclareLogStarts`.
             declares_log_starts=True,
         )
         return answer.log_start_offset
@@ -224,6 +230,7 @@ class GrpcBrokerConnections:
         copy_stall_timeout_s: float,
         plaintext_ports: Sequence[int] = (),
     ) -> None:
+        """Brokers on `plaintext_ports` are called without TLS or a token, whatever `settings` say."""
         check_credentials(settings)
         self._settings = settings
         self._plaintext_suffixes = tuple(f":{port}" for port in plaintext_ports)
@@ -231,7 +238,8 @@ class GrpcBrokerConnections:
         self._copy_timeout_s = copy_timeout_s
         self._copy_stall_timeout_s = copy_stall_timeout_s
         self._identity = ClusterIdentity.current()
-        self._logs: dict[str, GrpcBrokerLogs] = {}
+        self._logs: dict[str, GrpcBrokerLogs] = {}  # By the broker's address.
+        # One cache of each partition's leader epochs, which all brokers' clients share.
         self._lineages = _new_lineages()
         self.incarnation_check: Callable[[str], Callable[[str], object]] = lambda _: str
         """Given a broker's address, returns a check that raises if the incarnation in its response

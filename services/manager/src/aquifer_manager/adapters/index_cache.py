@@ -54,8 +54,9 @@ class DiskIndexCache:
         self._directory = directory / _DIRECTORY_NAME
         self._max_bytes = max_bytes
         self._max_entries = max_entries
+        # File name -> size in bytes, least recently used first.
         self._sizes: OrderedDict[str, int] = OrderedDict()
-        self._loads: dict[str, asyncio.Task[bytes]] = {}
+        self._loads: dict[str, asyncio.Task[bytes]] = {}  # File name -> its fetch in progress.
         self.total_bytes = 0
 
     async def __aenter__(self) -> Self:
@@ -100,8 +101,9 @@ class DiskIndexCache:
         try:
             data = await self._storage.fetch_index(metadata, index_type)
         except RemoteResourceNotFoundError as error:
-            absent = error.reason is ErrorReason.INDEX_NOT_FOUND
-            if not absent or index_type is not IndexType.TRANSACTION:
+            is_absent = error.reason is ErrorReason.INDEX_NOT_FOUND
+            is_optional = index_type is IndexType.TRANSACTION
+            if not (is_absent and is_optional):
                 raise
             data = b""
         _verify(data, index_type, metadata.start_offset)

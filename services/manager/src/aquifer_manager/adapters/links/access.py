@@ -36,6 +36,24 @@ _NAMED_ACLS: Final = 20
 _WITHHELD: Final = "ACLs and quotas that would also affect the clients of other topics here, for"
 
 
+class _Reading:
+    """What one reading of the source's ACLs and quotas has found so far.
+
+    Attributes:
+        notes, missing_rights, items: The new values of the attributes of `Access`.
+        acl_requests: The requests that store the source's ACLs in this cluster.
+        needs_acls_here: Whether this cluster refuses clients of the linked topics that no ACL
+            allows. Only then do the `items` matter.
+    """
+
+    def __init__(self, *, needs_acls_here: bool) -> None:
+        self.notes: list[str] = []
+        self.missing_rights: list[str] = []
+        self.items: list[Item] = []
+        self.acl_requests: list[pb.CopyAccessRequest] = []
+        self.needs_acls_here = needs_acls_here
+
+
 class Access:
     """Follows the source's ACLs and quotas, and lists what cannot be copied.
 
@@ -52,8 +70,11 @@ class Access:
         self._context = context
         # The requests of the last successful `_store`.
         self._stored: list[pb.CopyAccessRequest] = []
-        self._due_s, self._source_acl_count = -math.inf, 0
+        self._due_s = -math.inf  # When the pause after the last reading ends.
+        self._source_acl_count = 0
+        # The cached result of `may_allow_everyone` for the source. None until it is checked.
         self._allows_everyone: bool | None = None
+        # The response to each stored request, by the request's (`has_acls`, `acl_part`).
         self._withheld: dict[tuple[bool, int], pb.CopyAccessResponse] = {}
 
     async def copy(
@@ -64,7 +85,9 @@ class Access:
         *,
         anyway: bool,
     ) -> None:
-        """Reads the source's ACLs and quotas, stores the changes, and updates the three attributes.
+        """Reads the source's ACLs and quotas, and stores the changes in this cluster.
+
+        It also updates `notes`, `missing_rights` and `items`.
 
         Args:
             is_linked: Says whether the link copies the topic of a name.
@@ -72,58 +95,67 @@ class Access:
             anyway: Read even if the pause since the last reading has not passed, and store even
                 what has not changed.
         """
-        context, notes, missing_rights = self._context, list[str](), list[str]()
+        context = self._context
         if not anyway and context.clock.monotonic_s() < self._due_s:
             return
-        items, quota_request = list[Item](), pb.CopyAccessRequest(run=context.run)
-        requests, needs_acls_here = [quota_request], context.enforces_acls
+        quota_request = pb.CopyAccessRequest(run=context.run)
+        reading = _Reading(needs_acls_here=context.enforces_acls)
         if ACLS not in context.link.skipped:
-            try:
-                acls = await list_acls(source)
-                to_copy = await asyncio.to_thread(_acls_to_copy, acls or (), is_linked, notes)
-                requests, self._source_acl_count = (
-                    requests + _acl_requests(context.run, to_copy),
-                    len(acls or ()),
-                )
-                if context.guards_protected and not needs_acls_here:
-                    # A protected topic is served here only by an ACL. None means that it has none.
-                    readable = await asyncio.to_thread(readable_by_all, acls or (), protected)
-                    needs_acls_here = None in readable.values()
-                items += (
-                    await self._open_source_items(source, acls, anew=anyway)
-                    if needs_acls_here
-                    else ()
-                )
-            except PermissionDeniedError as error:
-                missing_rights.append(f"ACLs: {error.message}, or use --skip acls")
-            except InvalidRequestError as error:
-                notes.append(f"ACLs: {error.message}")
-                items.append(unread_acls(error.message))
+            await self._read_acls(source, reading, is_linked, protected, anyway=anyway)
         if QUOTAS not in context.link.skipped:
-            try:
-                rates = await _read_quotas(source, notes)
-                quota_request.quotas.extend(
-                    quota_to_pb(key, rates[key]) for key in sorted(rates, key=repr)
-                )
-                quota_request.has_quotas = True
-            except PermissionDeniedError as error:
-                missing_rights.append(f"quotas: {error.message}, or use --skip quotas")
-            except InvalidRequestError as error:
-                notes.append(f"quotas: {error.message}")
-        notes += await _password_notes(source)
-        withheld = await self._store(requests, anyway=anyway)
-        notes += named(_WITHHELD, {what for part in withheld for what in part.withheld})
+            await _add_quotas(source, reading, quota_request)
+        reading.notes += await _password_notes(source)
+        withheld = await self._store([quota_request, *reading.acl_requests], anyway=anyway)
+        self._report_withheld(reading, withheld)
+        self.notes, self.missing_rights = reading.notes, reading.missing_rights
+        self.items = reading.items if reading.needs_acls_here else []
+        # The more ACLs and quotas the source has, the longer the pause until the next reading.
+        pause_s = (self._source_acl_count + len(quota_request.quotas)) * ACL_S
+        self._due_s = context.clock.monotonic_s() + pause_s
+
+    async def _read_acls(
+        self,
+        source: Source,
+        reading: _Reading,
+        is_linked: Callable[[str], bool],
+        protected: Collection[str],
+        *,
+        anyway: bool,
+    ) -> None:
+        """Lists the source's ACLs, and adds the requests that copy them to `reading`.
+
+        A refusal by the source is recorded in `reading` too. The other arguments are as for `copy`.
+        """
+        context = self._context
+        try:
+            acls = await list_acls(source)  # None if the source has no authorizer.
+            to_copy = await asyncio.to_thread(_acls_to_copy, acls or (), is_linked, reading.notes)
+            reading.acl_requests = _acl_requests(context.run, to_copy)
+            self._source_acl_count = len(acls or ())
+            if context.guards_protected and not reading.needs_acls_here:
+                # This cluster serves a protected topic only if an ACL allows it. That matters if
+                # such a topic has no ACL at the source, for which `readable_by_all` gives None.
+                readable = await asyncio.to_thread(readable_by_all, acls or (), protected)
+                reading.needs_acls_here = None in readable.values()
+            if reading.needs_acls_here:
+                reading.items += await self._open_source_items(source, acls, anew=anyway)
+        except PermissionDeniedError as error:
+            reading.missing_rights.append(f"ACLs: {error.message}, or use --skip acls")
+        except InvalidRequestError as error:
+            reading.notes.append(f"ACLs: {error.message}")
+            reading.items.append(unread_acls(error.message))
+
+    def _report_withheld(
+        self, reading: _Reading, withheld: Collection[pb.CopyAccessResponse]
+    ) -> None:
+        """Adds a note and a checklist item for what the metadata service has withheld, if anything."""
+        reading.notes += named(_WITHHELD, {what for part in withheld for what in part.withheld})
         withheld_sample = sorted(
             acl_from_pb(acl) for part in withheld for acl in part.withheld_acls
         )
         withheld_count = sum(part.withheld_acl_count for part in withheld)
-        items += withheld_acls(context.run.name, withheld_sample[:_NAMED_ACLS], withheld_count)
-        self.notes, self.missing_rights = notes, missing_rights
-        self.items = items if needs_acls_here else []
-        self._due_s = (
-            context.clock.monotonic_s()
-            + (self._source_acl_count + len(quota_request.quotas)) * ACL_S
-        )
+        link_name = self._context.run.name
+        reading.items += withheld_acls(link_name, withheld_sample[:_NAMED_ACLS], withheld_count)
 
     async def _store(
         self, requests: list[pb.CopyAccessRequest], *, anyway: bool
@@ -133,10 +165,12 @@ class Access:
         Returns what the service has withheld of each request. For an unchanged request, that is the
         earlier response.
         """
-        # The list stays empty if a request fails, so that the next call sends everything again.
+        # `_stored` stays empty if a request fails, so that the next call sends everything again.
         already_sent, self._stored = self._stored, []
         withheld: dict[tuple[bool, int], pb.CopyAccessResponse] = {}
-        for request in (request for request in requests if request.has_acls or request.has_quotas):
+        for request in requests:
+            if not (request.has_acls or request.has_quotas):
+                continue  # The quotas were skipped, or could not be read.
             key = (request.has_acls, request.acl_part)
             if anyway or request not in already_sent:
                 response = await self._context.service.copy_access.within(_DEADLINE_S).send(request)
@@ -155,8 +189,8 @@ class Access:
     ) -> list[Item]:
         """Returns a checklist item if the source may serve clients that no ACL allows.
 
-        `acls` is None if the source has no authorizer. The source logs the refusals that the check
-        provokes, so its result is reused unless `anew` is set.
+        `acls` is None if the source has no authorizer. The check makes requests that the source may
+        refuse and log. To spare that log, the previous result is reused unless `anew` is set.
         """
         if acls is None:
             return [open_source("has no authorizer")]
@@ -215,10 +249,11 @@ async def list_acls(source: Source) -> list[Acl] | None:
 def _acls_to_copy(
     listed: Collection[Acl], is_linked: Callable[[str], bool], notes: list[str]
 ) -> list[Acl]:
-    """Returns the ACLs to copy, sorted: all but those of single topics that the link leaves out.
+    """Returns the ACLs to copy, sorted.
 
-    ACLs that this cluster does not support are skipped, and reported in `notes`. The link's own
-    fences stay in the result, because the metadata service drops them.
+    An ACL that names one topic is skipped if the link does not copy that topic. An ACL that this
+    cluster does not support is skipped too, and reported in `notes`. The link's own fences need not
+    be skipped here, because the metadata service drops them.
     """
     acls, invalid = set(), set()
     for entry in listed:
@@ -237,13 +272,26 @@ def _acls_to_copy(
 async def _password_notes(source: Source) -> list[str]:
     """Returns a note that SCRAM passwords are not copied, because Kafka never reveals them."""
     try:
-        # An empty list also stands for all users. With null, Kafka fails to build its refusal.
+        # Both an empty list and null ask for all users. With null, Kafka fails to build its error
+        # response if it denies the request.
         users = await source.ask(None, "describe_user_scram_credentials", users=())
     except InvalidRequestError:
         return []
     if users.error_code:
         return ["passwords of SCRAM users, if there are any"]
     return named("passwords of SCRAM users", [result.user for result in users.results])
+
+
+async def _add_quotas(source: Source, reading: _Reading, request: pb.CopyAccessRequest) -> None:
+    """Reads the source's quotas into `request`. A refusal by the source is recorded in `reading`."""
+    try:
+        rates = await _read_quotas(source, reading.notes)
+        request.quotas.extend(quota_to_pb(key, rates[key]) for key in sorted(rates, key=repr))
+        request.has_quotas = True
+    except PermissionDeniedError as error:
+        reading.missing_rights.append(f"quotas: {error.message}, or use --skip quotas")
+    except InvalidRequestError as error:
+        reading.notes.append(f"quotas: {error.message}")
 
 
 async def _read_quotas(source: Source, notes: list[str]) -> dict[QuotaKey, float]:

@@ -48,11 +48,14 @@ class Applications:
         # By topic: the ids of all its producers, and of the transactional ones.
         self._producers: dict[str, set[int]] = {}
         self._transactional: dict[str, set[int]] = {}
-        self._failures: dict[str, AquiferError] = {}
+        self._failures: dict[str, AquiferError] = {}  # Topic -> why its producers were not listed.
+        # The topics outside the link whose producers the link's user may not list.
         self._unreadable: set[str] = set()
         # The Streams groups whose probe was denied, and `SAMPLE` if the general probe was.
         self._denied_probes: set[str] = set()
+        # The last probes: made-up topic name -> its Streams group, or `SAMPLE` for the general one.
         self._probed: dict[str, str] = {}
+        # When the last reading of the producers began, and how long it took.
         self._read_s, self._took_s = -math.inf, 0.0
 
     def forget(self) -> None:
@@ -80,14 +83,17 @@ class Applications:
             read=groups.topics,
             producers=self._producers,
         )
-        sharing_transactions = set(sharing(self._transactional, chosen)).intersection(
-            topics.copying
-        )
+        # The other linked topics that a transactional producer of a chosen topic also writes to.
+        with_same_producer = set(sharing(self._transactional, chosen))
+        sharing_transactions = with_same_producer.intersection(topics.copying)
+        # The remaining topics that clients of the chosen ones need, each with one such client.
         left_behind = {
             topic: client
             for topic, client in usage.needed(chosen).items()
             if topic not in topics.promoted and topic not in sharing_transactions
         }
+        # A Streams application is hidden if its probe was denied, and the link sees none of its
+        # internal topics.
         visible_applications = set(map(usage.application, topics.at_source))
         hidden_applications = (usage.readers(chosen) & self._denied_probes) - visible_applications
         items = [
@@ -96,6 +102,7 @@ class Applications:
         ]
         promotes_all = chosen >= topics.copying.keys()
         if not promotes_all:
+            # A linked topic whose producers are unknown may share transactions with a chosen one.
             items += (
                 Item.of_failure(error.message, Check.TRANSACTIONS).about(topic)
                 for topic, error in self._failures.items()
@@ -104,26 +111,26 @@ class Applications:
         items += needed_topics(context.run.name, context.link.topics, context.patterns, left_behind)
         if usage.connect_clusters(chosen):
             items += active_groups(groups.workers)
+        # Unknown producers matter only if some topic stays at the source.
         staying_topics = topics.at_source - chosen - topics.promoted.keys()
         failed = self._failures if staying_topics else {}
         return items + unseen_clients(hidden_applications, failed)
 
     async def read(self, source: Source, *, is_last: bool) -> None:
-        """Reads the producers of the source's unpromoted topics, if the pause has passed.
+        """Reads the producers of the source's unpromoted topics, unless the last reading is recent.
 
-        `is_last` marks the last reading before a promotion, for which the pause is shorter. The
-        source logs each refusal, so a denied topic outside the link is not asked about again until
-        `forget`.
+        A reading is costly, so the pause after it is a multiple of its duration. The pause is
+        shorter after a failure, and before a promotion (`is_last`). The source logs each refusal,
+        so a denied topic outside the link is not asked about again until `forget`.
         """
         clock = self._context.clock
-        is_urgent = is_last or self._failures
-        pause_s = (
-            _URGENT_PAUSE_FACTOR * self._took_s
-            if is_urgent
-            else max(_INTERVAL_S, _PAUSE_FACTOR * self._took_s)
-        )
+        if is_last or self._failures:
+            pause_s = _URGENT_PAUSE_FACTOR * self._took_s
+        else:
+            pause_s = max(_INTERVAL_S, _PAUSE_FACTOR * self._took_s)
         await self._probe(source)
-        if (began_s := clock.monotonic_s()) < self._read_s + pause_s:
+        began_s = clock.monotonic_s()
+        if began_s < self._read_s + pause_s:
             return
         names = self._topics.at_source.difference(self._topics.promoted, self._unreadable)
         # A single topic has nothing to share a producer with.
@@ -150,8 +157,14 @@ class Applications:
 
         The probes are repeated only if the set of applications has changed, or after `forget`.
         """
-        names = {f"{group}-{SAMPLE}": group for group in self._groups.streams} | {SAMPLE: SAMPLE}
-        if names != self._probed:
-            codes = await source.topic_errors(names)
-            denied = (name for name in names if codes.get(name) == "topic_authorization_failed")
-            self._denied_probes, self._probed = {names[name] for name in denied}, names
+        # An application's internal topics start with its group id, so its probe's name does too.
+        probes = {f"{group}-{SAMPLE}": group for group in self._groups.streams}
+        probes[SAMPLE] = SAMPLE  # The general probe, which belongs to no group.
+        if probes != self._probed:
+            codes = await source.topic_errors(probes)
+            self._denied_probes = {
+                group
+                for topic, group in probes.items()
+                if codes.get(topic) == "topic_authorization_failed"
+            }
+            self._probed = probes

@@ -55,6 +55,8 @@ class Copiers:
         """
         by_leader = defaultdict(list)
         for topic, partition in due:
+            # A partition that lacks only a few records shares a fetch with others of its leader.
+            # `seen` is the source's log as it was last listed.
             if partition.seen and topic.configs and partition.lacks_little(topic.configs):
                 by_leader[partition.seen.partition.leader].append((topic, partition))
             else:
@@ -92,12 +94,14 @@ class Copiers:
 
         async def step(topic: TopicCopy, partition: PartitionCopy) -> None:
             fetched = fetched_by_log.get(logs[partition]) if partition in logs else None
-            if not (fetched and topic.configs) or await partition.step(
-                source, topic.configs, fetched
-            ):
-                self._start(self._copy_alone(topic, partition), [partition])
+            if fetched and topic.configs:
+                has_more = await partition.step(source, topic.configs, fetched)
+                if not has_more:
+                    return
+            self._start(self._copy_alone(topic, partition), [partition])
 
         async with self._connection() as source:
+            # Each source log is fetched from the end of its copy. A held copy gets no more records.
             logs = {copy: copy.seen for _, copy in batch if copy.seen and not copy.is_held}
             offsets = {log: copy.extent.end_offset for copy, log in logs.items() if copy.extent}
             fetched_by_log: dict[SourceLog, Fetched] = {}

@@ -46,11 +46,14 @@ class DeniedTopics:
     async def look(self, source: Source) -> None:
         """Asks the source about the link's topic pattern, and records what is absent or denied.
 
-        Each alternative of the pattern is asked for: a literal name as it is, and any other through
-        a made-up name that starts like it. The source logs each refusal, so call this rarely.
+        The source is asked about one name for each `|` alternative of the pattern. For
+        `orders|app-.*`, those are the literal name `orders`, and a made-up name that starts with
+        `app-`. The source logs each refusal, so call this rarely.
         """
         context = self._context
-        is_literal = samples(context.link.topics)
+        is_literal = samples(
+            context.link.topics
+        )  # Each name to ask about -> whether it is literal.
         codes = await source.topic_errors(
             [name for name in is_literal if not context.patterns.excludes(name)]
         )
@@ -81,21 +84,24 @@ class DeniedTopics:
 async def may_allow_everyone(source: Source, acls: Collection[Acl]) -> bool:
     """Returns whether the source may let any client use a resource that has no ACL.
 
-    Kafka may show only that `allow.everyone.if.no.acl.found` is set, and not its value. The source
-    is then asked about a made-up topic or group that no ACL covers, and a refusal proves that the
-    value is false. If ACLs cover both, the result is False only if they also cover a made-up
-    transactional id.
+    The broker config `allow.everyone.if.no.acl.found` says so, but Kafka may hide its value. In
+    that case the source is asked about a made-up topic or group that no ACL covers. A refusal
+    proves that the value is false.
     """
-    with suppress(PermissionDeniedError):  # The refusals below can still tell.
+    with suppress(PermissionDeniedError):  # Without the config, the probes below still work.
         values = await source.broker_configs(min(source.brokers), [_ALLOW_EVERYONE])
         # `broker_configs` returns "set" for a value that Kafka hides.
-        if (value := values.get(_ALLOW_EVERYONE, "false").strip().lower()) != "set":
+        value = values.get(_ALLOW_EVERYONE, "false").strip().lower()
+        if value != "set":
             return value == "true"
     types_with_acl = {acl.resource_type for acl in acls if covers(acl, SAMPLE)}
     if ResourceType.TOPIC not in types_with_acl:
-        return "topic_authorization_failed" not in (await source.topic_errors([SAMPLE])).values()
+        codes = await source.topic_errors([SAMPLE])
+        return "topic_authorization_failed" not in codes.values()
     if ResourceType.GROUP not in types_with_acl:
         groups = [{"group_id": SAMPLE, "topics": ()}]
         response = await source.ask(None, "offset_fetch", groups=groups, require_stable=False)
         return not any(map(is_denied, response.groups))
+    # ACLs cover the made-up topic and group, so neither probe can reveal the value. It could still
+    # matter for transactional ids, unless ACLs cover those too.
     return ResourceType.TRANSACTIONAL_ID not in types_with_acl

@@ -33,10 +33,12 @@ class ExpiringOffsets:
     async def count(self, copies: Collection[TopicCopy], *, anyway: bool) -> None:
         """Has the metadata service count the expiring offsets of `copies`, the linked topics.
 
-        Does nothing during the pause after the previous count, unless `anyway` is set.
+        A count reads every segment's row, so a pause of `_PAUSE_FACTOR` times its duration follows.
+        During that pause, this does nothing unless `anyway` is set.
         """
         context = self._context
-        if (began_s := context.clock.monotonic_s()) < self._due_s and not anyway:
+        began_s = context.clock.monotonic_s()
+        if began_s < self._due_s and not anyway:
             return
         topics = [
             pb.TopicRetention(

@@ -64,14 +64,19 @@ class Topics:
         self.has_news = False
         self._context = context
         self._protection = Protection(context)
+        # By topic id: the rows of the report in the database, from which new copies start.
         self._stored_progress: dict[str, pb.TopicProgress] = {}
+        # By name: the report's row of each promoted topic.
         self._watched: dict[str, pb.TopicProgress] = {}
+        # By name: what the metadata service last accepted for a topic, which is not sent again.
         self._last_sent: dict[str, pb.FollowedTopic] = {}
         # The source's topics whose copy could not be created.
         self._refused: dict[str, Failure] = {}
         # By name: how often a topic was copied anew, and when that may happen again.
         self._recopies: dict[str, tuple[int, float]] = {}
+        # Whether the next listing of all the source's topics retries those in `_refused`.
         self._may_retry = False
+        # When the next listing is due, and the topic patterns with which the last one was made.
         self._listing_due_s = -math.inf
         self._listed_for = context.patterns
 
@@ -88,8 +93,8 @@ class Topics:
     def adopt(self, state: pb.SyncLinkResponse) -> None:
         """Replaces the copying, sealed and promoted topics with those that the database has.
 
-        A copy whose topic id is unchanged keeps its state in memory. The partitions of a copy that
-        has gone or was replaced are held, so that they upload no further segment.
+        A copy whose topic id is unchanged keeps its state in memory. If a copy has gone or was
+        replaced, its partitions get `is_held`, which stops them from uploading further segments.
         """
         self._stored_progress |= {progress.topic_id: progress for progress in state.report.topics}
         previous, self.copying = self.copying, {}
@@ -98,6 +103,7 @@ class Topics:
             if topic.sealed:
                 continue
             if copy is None or copy.topic_id != topic.topic_id:
+                # A copy that replaces an outdated one continues its count of such restarts.
                 restarts = copy.restarts + 1 if copy and copy.is_outdated else 0
                 copy = TopicCopy(
                     self._context, topic, self._stored_progress.pop(topic.topic_id, None)
@@ -114,6 +120,7 @@ class Topics:
                     partition.is_held = True
         self.sealed = [topic.topic_id for topic in state.topics if topic.sealed]
         self.promoted = {row.name: row for row in state.promoted if row.name not in self.copying}
+        # A promoted topic keeps its row of the report, or else gets the stored row or an empty one.
         self._watched = {
             name: self._watched.get(name)
             or self._stored_progress.pop(row.topic_id, None)
@@ -133,10 +140,10 @@ class Topics:
         changed_keys = None if changed is None else set(changed)
         partitions = [copy for topic in self.copying.values() for copy in topic.partitions]
         for copy in partitions:
-            copy.is_stale |= (
-                changed_keys is None or (copy.where.topic_id, copy.where.partition) in changed_keys
-            )
-        # A running step may have read the bounds before the change, so its partition stays stale.
+            if changed_keys is None or (copy.where.topic_id, copy.where.partition) in changed_keys:
+                copy.is_stale = True
+        # A busy partition is being copied, with bounds that may be from before the change. It stays
+        # stale, and a later call reads it.
         to_read = [copy for copy in partitions if copy.is_stale and not copy.is_busy]
         extents = await ranges.of([copy.where for copy in to_read])
         for copy in to_read:
@@ -167,33 +174,29 @@ class Topics:
         """
         at_ms = self._context.clock.now_ms()
         now_s, patterns = self._context.clock.monotonic_s(), self._context.patterns
-        lists_all = not only_hurried and (
-            now_s >= self._listing_due_s or patterns is not self._listed_for
-        )
+        # Listing all of the source's topics finds new ones, but is costly. Between two listings,
+        # only the topics that the link knows are read.
+        is_listing_due = now_s >= self._listing_due_s or patterns is not self._listed_for
+        lists_all = is_listing_due and not only_hurried
         known = hurried if only_hurried else [*self.copying, *self.promoted]
         found = await source.topics(None if lists_all else known)
         copies = [
             copy for name, copy in self.copying.items() if not only_hurried or name in hurried
         ]
         for copy in copies:
-            copy.find(found.get(copy.name))
-        new = []
+            copy.find(found.get(copy.name))  # Sets `copy.source`, the topic at the source.
+        new: list[SourceTopic] = []
         self._may_retry |= with_configs
         if not only_hurried:
             self.source_partitions = sum(
                 len(found[name].partitions) for name in known if name in found
             )
         if lists_all:
-            self.at_source = {name for name in found if not found[name].is_internal} - {
-                DEFAULT_NAME
-            }
-            new, self._may_retry = self._topics_to_create(found, retry=self._may_retry), False
-        outdated = {
-            copy.name
-            for copy in copies
-            if not (is_forced and copy.name in hurried)
-            and self._may_recopy(copy, is_hurried=copy.name in hurried)
-        }
+            self.at_source = {name for name, topic in found.items() if not topic.is_internal}
+            self.at_source.discard(DEFAULT_NAME)  # The topic with the segments' metadata.
+            new = self._topics_to_create(found, retry=self._may_retry)
+            self._may_retry = False
+        outdated = self._copies_to_replace(copies, hurried, is_forced=is_forced)
         is_protected = await self._record_protection(
             source, copies, new, anyway=bool(hurried) and with_configs
         )
@@ -202,6 +205,38 @@ class Topics:
             pause_s = sum(len(topic.partitions) for topic in found.values()) * _LISTING_S
             self._listing_due_s, self._listed_for = now_s + pause_s, patterns
         promoted = [name for name in self.promoted if not only_hurried or name in hurried]
+        await self._read_offsets(source, copies, promoted, found, at_ms)
+
+    def _copies_to_replace(
+        self, copies: Collection[TopicCopy], hurried: Collection[str], *, is_forced: bool
+    ) -> set[str]:
+        """Chooses the outdated copies to replace with empty ones now, and returns their names.
+
+        `hurried` names the topics that are about to be promoted. A forced promotion would not wait
+        for a new copy, so its topics are not replaced.
+        """
+        names: set[str] = set()
+        for copy in copies:
+            is_hurried = copy.name in hurried
+            if is_forced and is_hurried:
+                continue
+            if self._may_recopy(copy, is_hurried=is_hurried):
+                names.add(copy.name)
+        return names
+
+    async def _read_offsets(
+        self,
+        source: Source,
+        copies: Collection[TopicCopy],
+        promoted: Sequence[str],
+        found: Mapping[str, SourceTopic],
+        at_ms: int,
+    ) -> None:
+        """Reads the source's offsets, gives them to the `copies`, and watches the `promoted` topics.
+
+        `found` has the topics that the source has described, by name. `at_ms` is when the look
+        began.
+        """
         watched = [found[name] for name in promoted if name in found]
         described = [*watched, *(copy.source for copy in copies if copy.source)]
         logs = await source.logs(partition for topic in described for partition in topic.partitions)
@@ -238,16 +273,10 @@ class Topics:
         ]
         chars_left = _MAX_TEXT_CHARS
         for row in rows:
-            if (
-                chars_left := chars_left
-                - len(row.problem)
-                - len(row.blocker)
-                - len(row.left_behind)
-            ) < 0:
-                row.problem, row.blocker = (
-                    shortened(row.problem, _SHORT_TEXT_CHARS),
-                    shortened(row.blocker, _SHORT_TEXT_CHARS),
-                )
+            chars_left -= len(row.problem) + len(row.blocker) + len(row.left_behind)
+            if chars_left < 0:
+                row.problem = shortened(row.problem, _SHORT_TEXT_CHARS)
+                row.blocker = shortened(row.blocker, _SHORT_TEXT_CHARS)
                 row.left_behind = shortened(row.left_behind, _SHORT_TEXT_CHARS)
         return rows
 
@@ -279,13 +308,14 @@ class Topics:
         without_copy = self.at_source.difference(self.copying, self.promoted)
         new = [found[name] for name in sorted(without_copy) if self.is_linked(name)]
         free_slots = max(0, LINK_TOPICS.most - len(self.copying) - len(self.promoted))
-        names = {topic.name for topic in new[: free_slots + 1]}
+        within_limit, beyond_limit = new[:free_slots], new[free_slots:]
+        # Earlier refusals are kept only for the topics within the limit, and the first beyond it.
+        names = {topic.name for topic in within_limit + beyond_limit[:1]}
         self._refused = {name: failure for name, failure in self._refused.items() if name in names}
-        if new[free_slots:]:
-            self._note_outcome(
-                new[free_slots].name, LINK_TOPICS.refusal(LINK_TOPICS.most + len(new) - free_slots)
-            )
-        return [topic for topic in new[:free_slots] if retry or topic.name not in self._refused]
+        if beyond_limit:
+            too_many = LINK_TOPICS.refusal(LINK_TOPICS.most + len(beyond_limit))
+            self._note_outcome(beyond_limit[0].name, too_many)
+        return [topic for topic in within_limit if retry or topic.name not in self._refused]
 
     async def _record_protection(
         self,
@@ -297,24 +327,27 @@ class Topics:
     ) -> dict[str, bool]:
         """Finds out which topics the source protects with ACLs, and stores changes for `copies`.
 
-        That must happen before more of their records are fetched. A copy never loses its
-        protection, so only unprotected copies and the `new` topics are checked. `anyway` checks
-        even during the pause between two listings of the ACLs.
+        A topic's protection must be stored before more of its records are fetched. A copy never
+        loses its protection, so only unprotected copies and the `new` topics are checked. The
+        source's ACLs are listed with pauses. `anyway` skips the pause, and so does a topic whose
+        protection is still unknown.
 
         Returns:
             Whether each checked topic is protected, by name.
         """
         unprotected = [copy for copy in copies if not copy.is_protected]
+        has_unknown = bool(new) or any(copy.is_protected is None for copy in unprotected)
         is_protected_by_name = await self._protection.read(
             source,
             [copy.name for copy in unprotected] + [topic.name for topic in new],
-            anyway=anyway or bool(new) or any(copy.is_protected is None for copy in unprotected),
+            anyway=anyway or has_unknown,
         )
-        if changed := [
+        changed = [
             copy
             for copy in unprotected
             if is_news(copy.is_protected, is_protected_by_name.get(copy.name))
-        ]:
+        ]
+        if changed:
             updates = {copy.name: is_protected_by_name[copy.name] for copy in changed}
             await self._context.service.follow_topics(run=self._context.run, is_protected=updates)
             for copy in changed:
@@ -340,6 +373,7 @@ class Topics:
         """
         present = [(copy, copy.source) for copy in copies if copy.source is not None]
         to_read = [copy.name for copy, _ in present if with_configs or copy.configs is None]
+        # By name: a topic's configs, or the error of reading them.
         configs = await source.configs([*to_read, *(topic.name for topic in new)])
         to_send = []
         for topic in new:
@@ -354,18 +388,22 @@ class Topics:
                     topic.name, result or UnavailableError("the source omits its configs")
                 )
         for copy, topic in present:
-            if isinstance(result := configs.get(copy.name), AquiferError):
-                self._note_outcome(copy.name, result)
+            just_read = configs.get(copy.name)
+            if isinstance(just_read, AquiferError):
+                self._note_outcome(copy.name, just_read)
                 self._last_sent.pop(copy.name, None)
-            # After a failure, a copy is sent again only if its configs were read just now.
-            elif (latest := result or copy.configs) is not None and (
-                result or not copy.following.cause
-            ):
-                copy.configs, followed = latest, self._followed_topic(topic, latest)
-                if copy.name in outdated:
-                    followed.outdated_topic_id = copy.topic_id
-                if followed != self._last_sent.get(copy.name):
-                    to_send.append(followed)
+                continue
+            if copy.following.cause and not just_read:
+                continue  # The last update failed, and is retried only with newly read configs.
+            latest = just_read or copy.configs
+            if latest is None:
+                continue
+            followed = self._followed_topic(topic, latest)
+            copy.configs = latest
+            if copy.name in outdated:
+                followed.outdated_topic_id = copy.topic_id
+            if followed != self._last_sent.get(copy.name):
+                to_send.append(followed)
         await self._send_all(to_send, is_protected)
 
     async def _send_all(
@@ -395,7 +433,8 @@ class Topics:
                 self._last_sent.pop(topic.name, None)
             else:
                 self._note_outcome(topic.name, None)
-                self._last_sent[topic.name], self.has_news = topic, True
+                self._last_sent[topic.name] = topic
+                self.has_news = True
 
     def _note_outcome(self, name: str, error: AquiferError | None) -> None:
         """Records why a topic's copy could not be created or updated. None records a success."""
@@ -408,11 +447,13 @@ class Topics:
             self._refused.setdefault(name, Failure()).note(error, now_s)
 
     def _may_recopy(self, copy: TopicCopy, *, is_hurried: bool) -> bool:
-        """Returns whether to replace an outdated copy with an empty one now, and counts it if so.
+        """Decides whether to replace an outdated copy with an empty one now, and records a yes.
 
-        Replacing deletes the copy's records, so the source must be able to supply every partition
-        again. The pauses between replacements grow, which spares a source that always removes its
-        tombstones too soon. A topic that is about to be promoted (`is_hurried`) skips the pause.
+        A copy is outdated if the source removed a tombstone before it was copied. Replacing deletes
+        the copy's records, so the source must be able to supply every partition again.
+
+        Some sources always remove tombstones too soon. So that they are not copied over and over,
+        the pause between replacements grows. A topic about to be promoted (`is_hurried`) skips it.
         """
         if not (copy.is_outdated and copy.is_replaceable):
             return False
@@ -432,7 +473,8 @@ class Topics:
         codes = await source.topic_errors(names)
         for name in names:
             row = self._watched[name]
-            # A deleted topic gets no further record, but the row keeps its count of missing ones.
+            # A deleted topic can get no more records, so the row counts as current. It keeps its
+            # count of the records that were left behind.
             if codes.get(name) == "unknown_topic_or_partition":
                 row.seen_ms, row.problem = at_ms, ""
             else:
@@ -456,12 +498,15 @@ class Topics:
         progress.copied_offsets = promoted.copied_offsets
         progress.source_offsets = sum(log.end for log in logs)
         if is_same_topic and not promoted.end_offsets:
-            # The promotion has recorded only the sum of the end offsets.
+            # The promotion has recorded only the sum of the end offsets, so compare the sums.
             progress.lag = max(0, progress.source_offsets - promoted.copied_offsets)
         else:
             previous = self._watched[topic.name]
+            # A partition's shared end is the offset up to which both sides have the same records.
+            # It is the end at the promotion, unless the source has since lost copied records.
             known_ends = (previous.shared_ends or promoted.end_offsets) if is_same_topic else ()
-            if (ends := await _shared_ends(source, known_ends, logs, previous.seen_ms)) is None:
+            ends = await _shared_ends(source, known_ends, logs, previous.seen_ms)
+            if ends is None:  # The source has refused to list an offset.
                 return
             if is_same_topic and ends != list(promoted.end_offsets):
                 progress.shared_ends.extend(ends)
@@ -472,6 +517,7 @@ class Topics:
     def _followed_topic(self, topic: SourceTopic, configs: LinkedConfigs) -> pb.FollowedTopic:
         """Describes a source topic for the metadata service, with a leader epoch above the source's."""
         epoch = max(0, *(partition.leader_epoch for partition in topic.partitions))
+        # The epoch is rounded up in large steps, so that an election at the source changes nothing.
         return pb.FollowedTopic(
             name=topic.name,
             source_topic_id=topic.topic_id,
@@ -487,19 +533,22 @@ async def _shared_ends(
 ) -> list[int] | None:
     """Returns, for each partition, the offset up to which the source still has the copied records.
 
-    `ends` are those offsets as of the look at `seen_ms`. An offset is lowered if the source's log
-    has since been truncated below it. A producer that was not stopped reuses the lost offsets, so
-    comparing log ends alone would not show its records. Some may be there already, so the new
-    offset is that of the first record since `seen_ms`, or else the log's end.
+    `ends` has those offsets as of the previous look, at `seen_ms`. An offset is lowered if the
+    source's log has since been truncated below it.
+
+    A producer that still runs may already have reused some of the lost offsets. For example, a log
+    was copied up to 100, was truncated to 90, and has grown to 95. The result is then 90, the
+    offset of the first record since `seen_ms`. Without such a record, it is the log's end.
 
     Returns None if the source refuses to list an offset.
     """
     fallen = [log for log, end in zip(logs, ends, strict=False) if log.end < end]
     lowered = list(ends)
-    asked = [log.partition for log in fallen if seen_ms]
+    asked = [log.partition for log in fallen] if seen_ms else []  # 0 means no previous look.
     first_new_offsets = await source.offsets_since(asked, seen_ms) if asked else {}
     for log in fallen:
-        if isinstance(first_new := first_new_offsets.get(log.partition, -1), AquiferError):
+        first_new = first_new_offsets.get(log.partition, -1)  # -1 means no record since `seen_ms`.
+        if isinstance(first_new, AquiferError):
             return None
         lowered[log.partition.number] = log.end if first_new < 0 else min(first_new, log.end)
     return lowered

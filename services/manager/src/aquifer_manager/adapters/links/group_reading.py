@@ -82,8 +82,8 @@ class GroupReading:
         Args:
             resting: The groups that are only listed this time; their offsets and members are not
                 read.
-            promoting: The partition counts, by name, of the topics in which to ask for offsets that
-                an open transaction may hide.
+            promoting: Topic name -> partition count, for topics that are about to be promoted. An
+                open transaction may hide a group's first offset, so those topics get an extra check.
         """
         source = self._source
         listing = await source.ask(address, "list_groups")
@@ -99,17 +99,19 @@ class GroupReading:
         self.workers.update(row.group_id for row in active if row.protocol_type == "connect")
         wanted = [row for row in active if self._is_wanted(row.group_id)]
         group_topics = await assigned_topics(source, address, wanted)
-        self.assigned.update(pair for pair in group_topics if pair[1] in self._topics)
         for name, topic in group_topics:
             self.used[name].add(topic)
+            if topic in self._topics:
+                self.assigned.add((name, topic))
         consumers = {
             row.group_id for row in rows if row.protocol_type in ("", "consumer", "streams")
         }
-        reading_other_topics = {pair[0] for pair in group_topics} - {
-            pair[0] for pair in group_topics if pair[1] in promoting
-        }
-        await self._ask_for_first_offsets(address, consumers - reading_other_topics, promoting)
-        await source.confirm(address)
+        # A group whose members read only topics outside the promotion needs no extra check.
+        reading_any = {name for name, _ in group_topics}
+        reading_promoted = {name for name, topic in group_topics if topic in promoting}
+        reading_only_others = reading_any - reading_promoted
+        await self._ask_for_first_offsets(address, consumers - reading_only_others, promoting)
+        await source.confirm(address)  # Raises if the address leads to another cluster.
 
     def _take(self, groups: Sequence[Any]) -> None:
         """Adds the groups of an OffsetFetch or DescribeShareGroupOffsets response to the result."""
@@ -134,29 +136,30 @@ class GroupReading:
     ) -> None:
         """Asks explicitly about each partition of `promoting` in which a group has no offset.
 
-        Unless a request names the partition, Kafka omits a group's first offset while an open
-        transaction is about to commit it. The number of requests is limited, and the groups that
-        were not reached are added to `unasked`.
+        An open transaction may be about to commit a group's first offset in a partition. Kafka
+        reveals that only if the request names the partition. The number of requests is limited, and
+        the groups that were not reached are added to `unasked`.
         """
         if not promoting:
             return
-        # Groups that have offsets only in other topics are the least likely, and come last.
-        using_other_topics = self.used.keys() - {
-            key[0] for key in self.offsets if key[1] in promoting
-        }
+        # The likeliest groups are asked first: those that use no topic yet, then those with an
+        # offset in a topic of the promotion, and last those that use only other topics.
+        using_promoted = {group for group, topic, _ in self.offsets if topic in promoting}
+        using_other_topics = self.used.keys() - using_promoted
         ordered_groups = sorted(
             (name for name in group_ids if self._is_wanted(name) and name not in self.denied),
             key=lambda name: (name in using_other_topics, name in self.used, name),
         )
-        missing = self._missing_keys(ordered_groups, promoting)
+        missing = self._missing_keys(ordered_groups, promoting)  # Each request consumes a part.
         for _ in range(_FIRST_OFFSET_REQUESTS):
             if groups := _by_group(islice(missing, _FIRST_OFFSETS_PER_REQUEST)):
                 response = await self._source.ask(
                     address, "offset_fetch", groups=groups, require_stable=True
                 )
                 self._take(response.groups)
-        if key := next(missing, None):
-            self.unasked.update(ordered_groups[ordered_groups.index(key[0]) :])
+        if first_unasked := next(missing, None):
+            group, _, _ = first_unasked
+            self.unasked.update(ordered_groups[ordered_groups.index(group) :])
 
     def _missing_keys(self, names: Sequence[str], counts: Mapping[str, int]) -> Iterator[OffsetKey]:
         for name in names:
@@ -166,17 +169,18 @@ class GroupReading:
 
 
 def _by_group(keys: Iterable[OffsetKey]) -> list[dict[str, Any]]:
-    """Returns the groups of an OffsetFetch request for offsets that are sorted by group and topic."""
-    return [
-        {
-            "group_id": name,
-            "topics": [
-                {"name": topic, "partition_indexes": tuple(key[2] for key in of_topic)}
-                for topic, of_topic in groupby(of_group, itemgetter(1))
-            ],
-        }
-        for name, of_group in groupby(keys, itemgetter(0))
-    ]
+    """Nests (group, topic, partition) keys into the `groups` field of an OffsetFetch request.
+
+    The keys of one group must be adjacent, and so must those of one topic within the group.
+    """
+    groups: list[dict[str, Any]] = []
+    for name, of_group in groupby(keys, itemgetter(0)):
+        topics = [
+            {"name": topic, "partition_indexes": tuple(number for _, _, number in of_topic)}
+            for topic, of_topic in groupby(of_group, itemgetter(1))
+        ]
+        groups.append({"group_id": name, "topics": topics})
+    return groups
 
 
 async def _fetch_offsets(
@@ -206,8 +210,10 @@ def _rows(group: Any) -> Iterator[tuple[str, Any, GroupOffset]]:
         for row in topic.partitions:
             is_share_response = hasattr(topic, "topic_name")
             if is_share_response:
+                # A negative offset means that the share group has yet to choose its start here.
                 start = row.start_offset if row.start_offset >= 0 else _UNSTARTED
-                yield topic.topic_name, row, GroupOffset(start, -1, "", is_share=True)
+                share_offset = GroupOffset(start, leader_epoch=-1, metadata="", is_share=True)
+                yield topic.topic_name, row, share_offset
             else:
                 offset, epoch = max(-1, row.committed_offset), row.committed_leader_epoch
                 yield topic.name, row, GroupOffset(offset, epoch, row.metadata or "")
@@ -216,12 +222,15 @@ def _rows(group: Any) -> Iterator[tuple[str, Any, GroupOffset]]:
 async def confirm_gone(source: Source, missing: Collection[OffsetKey], *, is_share: bool) -> None:
     """Confirms with the groups' coordinators that the `missing` offsets are gone.
 
-    A listing is no proof, because it omits the groups of a broker that is away.
+    ListGroups is no proof, because it omits the groups of a broker that is down. So each broker is
+    asked for the groups by name. Only a group's coordinator answers without an error, or says that
+    the group does not exist.
 
     Raises:
         UnavailableError: No broker answers for one of the groups, or one has such an offset after all.
     """
-    unconfirmed, topics = sorted({key[0] for key in missing}), {key[1] for key in missing}
+    unconfirmed = sorted({name for name, _, _ in missing})
+    topics = {topic for _, topic, _ in missing}
     offsets: dict[OffsetKey, GroupOffset] = {}
     unsettled: dict[str, str] = {}
     for address in source.brokers.values():
@@ -233,12 +242,15 @@ async def confirm_gone(source: Source, missing: Collection[OffsetKey], *, is_sha
             elif is_denied(group):
                 raise refusal(_subject(group), group.error_code)
         if answered:
-            await source.confirm(address)
+            await source.confirm(address)  # Raises if the address leads to another cluster.
         unconfirmed = [name for name in unconfirmed if name not in answered]
-    # A group is also unconfirmed if it has a missing offset after all, or that could not be read.
-    if unconfirmed := unconfirmed or [
-        key[0] for key in missing if key in offsets or key[1] in unsettled
-    ]:
+    if not unconfirmed:
+        # Every group was answered for, but a missing offset may exist after all, or be unreadable.
+        for key in missing:
+            name, topic, _ = key
+            if key in offsets or topic in unsettled:
+                unconfirmed.append(name)
+    if unconfirmed:
         raise UnavailableError(
             f"the source has not listed the offsets of group {shortened(unconfirmed[0])!r}"
         )

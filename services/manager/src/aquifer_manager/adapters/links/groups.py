@@ -6,7 +6,7 @@ transaction is about to change that offset.
 """
 
 import re
-from collections.abc import Collection, Mapping, Set
+from collections.abc import Callable, Collection, Mapping, Set
 from functools import partial
 from typing import Final
 
@@ -64,6 +64,7 @@ class GroupOffsets:
     """
 
     def __init__(self, context: LinkContext) -> None:
+        # (group, topic) -> when a commit was last noticed at the source, if within `QUIET_MS`.
         self._last_commit_ms: dict[tuple[str, str], int] = {}
         self.count, self.matches_none = 0, False
         self.listed: Set[str] = set()
@@ -73,23 +74,26 @@ class GroupOffsets:
         self._context = context
         # The groups that use no linked topic. They are read in turns.
         self._others: set[str] = set()
-        self._denied: set[str] = set()
-        self._may_be_denied = False
-        self._turn = 0
-        self._read_for = context.patterns
+        self._denied: set[str] = set()  # The wanted groups that the link's user may not describe.
+        self._may_be_denied = False  # Whether the source may omit wanted groups from its listing.
+        self._turn = 0  # Counts the readings.
+        self._read_for = context.patterns  # The link's patterns at the last reading.
         # The wanted groups' offsets as last read from the source, and as last stored here.
         self._read: dict[OffsetKey, GroupOffset] = {}
         self._stored: dict[OffsetKey, GroupOffset] | None = None
+        # By topic: why an offset in it could not be read, and why one could not be stored.
         self._unsettled: dict[str, str] = {}
         self._why_not_stored: dict[str, str] = {}
         # Pairs of group and topic: those of unwanted groups, and those of groups with members.
         self._left_out: set[tuple[str, str]] = set()
         self._with_members: set[tuple[str, str]] = set()
+        # The groups that the last reading did not check for offsets in open transactions.
         self._unasked: set[str] = set()
         # The stored offsets that the source has removed. Their value is -1, which deletes them.
         self._gone: dict[OffsetKey, GroupOffset] = {}
-        self._types: dict[str, str] = {}
+        self._types: dict[str, str] = {}  # Group -> its type, such as "classic" or "share".
         self._read_ms = 0
+        # The groups that have members in this cluster, and those that have higher offsets here.
         self._active_here: set[str] = set()
         self._ahead_here: set[str] = set()
 
@@ -127,33 +131,34 @@ class GroupOffsets:
         """
         if GROUPS in self._context.link.skipped:
             return []
-        left_out, active, committing = (
-            {group for group, topic in pairs if topic in topics}
-            for pairs in (self._left_out, self._with_members, self._last_commit_ms)
-        )
-        # A consumer that assigns its partitions itself has no membership to wait for, so a group
-        # that is behind a recently written topic may still be running.
-        may_commit = {
-            group
-            for (group, topic, partition), value in self._read.items()
-            if (copy := topics.get(topic))
-            and copy.written_ms > self._read_ms - QUIET_MS
-            and value.offset < copy.end_of(partition)
-            and not value.is_share
-        }
+        left_out = {group for group, topic in self._left_out if topic in topics}
+        active = {group for group, topic in self._with_members if topic in topics}
+        committing = {group for group, topic in self._last_commit_ms if topic in topics}
+        may_commit = self._behind_recent_writes(topics) - committing - active
+        waits = named("these groups may still commit the last records", may_commit)
         return [
             *left_out_groups(self._context.run.name, left_out),
             *unasked_groups(self._unasked),
             *active_groups(active),
             *committing_groups(committing - active),
-            *map(
-                passing,
-                named(
-                    "these groups may still commit the last records",
-                    may_commit - committing - active,
-                ),
-            ),
+            *map(passing, waits),  # A passing item needs no action, only time.
         ]
+
+    def _behind_recent_writes(self, topics: Mapping[str, TopicCopy]) -> set[str]:
+        """Returns the consumer groups that are behind in a topic written within `QUIET_MS`.
+
+        Such a group may still be running even if it has no members, because a consumer that
+        assigns its partitions itself is not a member.
+        """
+        groups: set[str] = set()
+        for (group, topic, partition), value in self._read.items():
+            copy = topics.get(topic)
+            if not copy or value.is_share:
+                continue
+            is_recently_written = copy.written_ms > self._read_ms - QUIET_MS
+            if is_recently_written and value.offset < copy.end_of(partition):
+                groups.add(group)
+        return groups
 
     def unsettled(self, topic: str) -> str:
         """Says why a group's offset in a topic could not be read or stored, as when a transaction
@@ -169,87 +174,93 @@ class GroupOffsets:
         promoting: Mapping[str, int],
         everything: bool,
     ) -> None:
-        """Reads the source's group offsets in `copies`, the linked topics by name, for `store`.
+        """Reads the groups' offsets from the source, for the next `store`.
 
         It also finds the stored offsets that the source has removed, and updates the attributes.
 
         Args:
+            copies: The linked topics, by name.
             promoting: In the last reading before a promotion, the partition counts of its topics by
                 name. Such a reading covers every group. Otherwise it is empty, and the groups that
                 use no linked topic are read in turns.
             everything: Ask the metadata service which offsets are stored here, instead of relying
                 on memory.
         """
-        patterns, topic_ids = (
-            self._context.patterns,
-            {name: copy.topic_id for name, copy in copies.items()},
-        )
-        turns = len(self._others) // _UNRELATED_GROUPS_PER_READING + 1
-        self._turn += 1
-        resting = {name for name in self._others if (hash(name) + self._turn) % turns}
+        patterns = self._context.patterns
+        topic_ids = {name: copy.topic_id for name, copy in copies.items()}
+        resting = self._advance_turn()  # The groups that this reading skips.
         if promoting or patterns is not self._read_for:
             resting = set()
-        reading, at_ms = (
-            GroupReading(source, topic_ids, patterns.has_group),
-            self._context.clock.now_ms(),
-        )
+        reading = GroupReading(source, topic_ids, patterns.has_group)
+        at_ms = self._context.clock.now_ms()
         self._may_be_denied = await hides_groups(
             partial(source.ask, None), self._context.link.groups
         )
-        # Only an open transaction can hide an offset.
+        # A promotion also asks for the offsets that an open transaction hides, if one may be open.
         may_hide_offsets = promoting if promoting and await source.may_have_transaction() else {}
         await gather_all(
             reading.add(address, resting, may_hide_offsets) for address in source.brokers.values()
         )
-        listed, offsets, unsettled = set(reading.types), reading.offsets, reading.unsettled
-        wanted = {name for name in listed if patterns.has_group(name)}
-        wanted_offsets = {key: value for key, value in offsets.items() if key[0] in wanted}
-        # Kafka stores a share group's start offset late. The end that was seen earlier saves a second delivery.
-        for key in reading.finished & wanted_offsets.keys():
-            wanted_offsets[key] = wanted_offsets[key]._replace(
-                offset=max(wanted_offsets[key].offset, copies[key[1]].end_of(key[2]))
-            )
+        wanted = {name for name in reading.types if patterns.has_group(name)}
+        wanted_offsets = _offsets_to_copy(reading, wanted, copies)
         stored = (
             await self._list_stored_offsets(topic_ids)
             if everything or self._stored is None
             else self._stored
         )
-        missing = {
-            key: value._replace(offset=-1)
-            for key, value in (stored | self._gone).items()
-            if key not in wanted_offsets
-            and key[1] in topic_ids
-            and key[1] not in unsettled
-            and patterns.has_group(key[0])
-        }
-        for is_share in (False, True):
-            keys = [key for key, value in missing.items() if value.is_share == is_share]
-            await confirm_gone(source, keys, is_share=is_share)
-        self._gone, self._unasked = missing, reading.unasked
+        settled_topics = topic_ids.keys() - reading.unsettled.keys()
+        self._gone = await _removed_offsets(
+            source, stored | self._gone, wanted_offsets, settled_topics, patterns.has_group
+        )
         self._note_commits(wanted_offsets, at_ms)
-        self._read, self._unsettled, self._read_ms = wanted_offsets, unsettled, at_ms
-        self.listed, self._types, self.workers = listed, reading.types, reading.workers
+        self._read, self._unsettled, self._read_ms = wanted_offsets, reading.unsettled, at_ms
+        self._classify_groups(reading, wanted, topic_ids, resting)
+        self._read_for, self.count = patterns, reading.size
+
+    def _advance_turn(self) -> set[str]:
+        """Begins the next turn, and returns the groups without a linked topic that it skips.
+
+        Those groups are divided into turns by the hash of their ids, and each reading covers one.
+        """
+        turns = len(self._others) // _UNRELATED_GROUPS_PER_READING + 1
+        self._turn += 1
+        return {name for name in self._others if (hash(name) + self._turn) % turns != 0}
+
+    def _classify_groups(
+        self, reading: GroupReading, wanted: set[str], linked: Collection[str], resting: set[str]
+    ) -> None:
+        """Updates the sets of groups from a finished reading, whose offsets are already in `_read`.
+
+        `linked` has the names of the linked topics, and `resting` the groups that were skipped.
+        """
+        listed = set(reading.types)
+        self.listed, self._types = listed, reading.types
+        self.workers, self._unasked = reading.workers, reading.unasked
         self.topics = {
             name: used
             for name, used in reading.used.items()
-            if name in wanted and not used.isdisjoint(topic_ids)
+            if name in wanted and not used.isdisjoint(linked)
         }
-        self.streams = {name for name in self.topics if reading.types[name] == "streams"} | {
-            key[0]
-            for key, value in wanted_offsets.items()
-            if _STREAMS_METADATA.fullmatch(value.metadata)
+        # A Streams application shows in its group's type, or in the metadata of its offsets.
+        self.streams = {name for name in self.topics if reading.types[name] == "streams"}
+        for (group, _, _), value in self._read.items():
+            if _STREAMS_METADATA.fullmatch(value.metadata):
+                self.streams.add(group)
+        self._left_out = {
+            (group, topic) for group, topic, _ in reading.offsets if group not in wanted
         }
-        self._left_out = {key[:2] for key in offsets if key[0] not in wanted}
         self._with_members = reading.assigned | {
-            key[:2] for key in wanted_offsets if key[0] in reading.with_members
+            (group, topic) for group, topic, _ in self._read if group in reading.with_members
         }
         self.matches_none = bool(listed) and not wanted
-        # A group whose only offsets are unsettled is read again too.
-        self._others = (resting if unsettled else listed) & listed - {
-            key[0] for key in offsets
-        } - self.topics.keys() - reading.workers
+        with_offsets = {group for group, _, _ in reading.offsets}
+        self._others = listed - with_offsets - self.topics.keys() - reading.workers
+        if reading.unsettled:
+            # A group that was read may seem to use no linked topic only because its offsets are
+            # unsettled, so the next reading must not skip it.
+            self._others &= resting
+        # A skipped group that was denied before still counts as denied.
         self._denied = (reading.denied | (self._denied & resting)) & wanted
-        self._read_for, self.count = patterns, reading.size
 
     async def store(
         self, copying: Mapping[str, str], doubtful: Collection[str], *, everything: bool
@@ -263,21 +274,24 @@ class GroupOffsets:
             everything: Store unchanged offsets too.
         """
         stored = self._stored
+
+        def must_send(key: OffsetKey, value: GroupOffset) -> bool:
+            if everything or stored is None:
+                return True
+            group, _, _ = key
+            # A group with members here did not take its offsets, so they are offered again.
+            return stored.get(key) != value or group in self._active_here
+
         to_store = [
             pb.CopiedOffset(
                 group_id=group, topic_id=topic_id, partition=partition, **value._asdict()
             )
             for (group, topic, partition), value in (self._read | self._gone).items()
-            if (topic_id := copying.get(topic))
-            and (
-                everything
-                or stored is None
-                or stored.get((group, topic, partition)) != value
-                or group in self._active_here
-            )
+            if (topic_id := copying.get(topic)) and must_send((group, topic, partition), value)
         ]
-        active: set[str] = set()
-        waiting: dict[str, str] = {}
+        active: set[str] = set()  # The groups that have members here.
+        waiting: dict[str, str] = {}  # Topic id -> a group whose members here block its offset.
+        # The groups that have higher offsets here. One that is not sent again stays in the set.
         advanced = set() if everything else self._ahead_here - {row.group_id for row in to_store}
         for start in range(0, len(to_store), _OFFSETS_PER_REQUEST):
             response = await self._context.service.copy_group_offsets(
@@ -286,27 +300,30 @@ class GroupOffsets:
             active.update(response.active_groups)
             advanced.update(response.advanced_groups)
             waiting.update(response.waiting_groups)
-        # An offset that could not be read this time has not changed.
-        kept = {key: value for key, value in (stored or {}).items() if key[1] in self._unsettled}
-        self._stored = {
-            key: value for key, value in (kept | self._read).items() if key[1] not in doubtful
-        }
         self._active_here, self._ahead_here = active, advanced
-        self._gone = {
-            key: value
-            for key, value in self._gone.items()
-            if key[0] in active or key[1] in doubtful
+        self._note_stored(stored or {}, doubtful)
+        self._why_not_stored = _reasons_not_stored(copying, doubtful, waiting)
+
+    def _note_stored(
+        self, stored_before: Mapping[OffsetKey, GroupOffset], doubtful: Collection[str]
+    ) -> None:
+        """Updates `_stored` and `_gone` after `store`, which has held back the `doubtful` topics."""
+        # An offset that could not be read this time keeps its stored value.
+        unread = {
+            (group, topic, partition): value
+            for (group, topic, partition), value in stored_before.items()
+            if topic in self._unsettled
         }
-        self._why_not_stored = {
-            name: f"{name}: its group offsets are not copied until the source is known to have the same records"
-            for name in doubtful
-        } | {
-            name: (
-                f"{name}: group {shortened(waiting[topic_id])!r} has members here, so it cannot "
-                "take its offsets from the source; stop them"
-            )
-            for name, topic_id in copying.items()
-            if topic_id in waiting
+        self._stored = {
+            (group, topic, partition): value
+            for (group, topic, partition), value in (unread | self._read).items()
+            if topic not in doubtful
+        }
+        # A removal is still to be done if its group has members here, or its topic was held back.
+        self._gone = {
+            (group, topic, partition): value
+            for (group, topic, partition), value in self._gone.items()
+            if group in self._active_here or topic in doubtful
         }
 
     def _note_commits(self, offsets: Mapping[OffsetKey, GroupOffset], at_ms: int) -> None:
@@ -315,11 +332,12 @@ class GroupOffsets:
         A commit is an offset that differs from the previous reading's. It is the only sign of a
         consumer that assigns its partitions itself.
         """
-        committed = {
-            key[:2]: at_ms
-            for key, value in offsets.items()
-            if self._read.get(key, value) != value and not value.is_share
-        }
+        committed: dict[tuple[str, str], int] = {}
+        for key, value in offsets.items():
+            has_changed = key in self._read and self._read[key] != value
+            if has_changed and not value.is_share:
+                group, topic, _ = key
+                committed[group, topic] = at_ms
         self._last_commit_ms = {
             pair: ms
             for pair, ms in (self._last_commit_ms | committed).items()
@@ -340,9 +358,72 @@ class GroupOffsets:
         ) as pages:
             return {
                 (row.group_id, names[row.topic_id], row.partition): GroupOffset(
-                    row.offset, -1, "", row.is_share
+                    row.offset, leader_epoch=-1, metadata="", is_share=row.is_share
                 )
                 async for page in pages
                 for row in page.offsets
                 if row.topic_id in names
             }
+
+
+def _offsets_to_copy(
+    reading: GroupReading, wanted: Collection[str], copies: Mapping[str, TopicCopy]
+) -> dict[OffsetKey, GroupOffset]:
+    """Returns a reading's offsets of the `wanted` groups. `copies` has the linked topics by name."""
+    offsets = {
+        (group, topic, partition): value
+        for (group, topic, partition), value in reading.offsets.items()
+        if group in wanted
+    }
+    # Kafka stores a share group's start offset late. If the group has finished a partition, it has
+    # passed the end that the link saw earlier. Using that end avoids delivering records twice.
+    for key in reading.finished & offsets.keys():
+        _, topic, partition = key
+        seen_end = copies[topic].end_of(partition)
+        offsets[key] = offsets[key]._replace(offset=max(offsets[key].offset, seen_end))
+    return offsets
+
+
+async def _removed_offsets(
+    source: Source,
+    stored: Mapping[OffsetKey, GroupOffset],
+    at_source: Collection[OffsetKey],
+    settled_topics: Collection[str],
+    is_wanted: Callable[[str], bool],
+) -> dict[OffsetKey, GroupOffset]:
+    """Returns the `stored` offsets that the source has removed, each as -1, which deletes it here.
+
+    Only wanted groups and `settled_topics` count, because other offsets may be absent from
+    `at_source` without being removed. The groups' coordinators must confirm each removal.
+    """
+    missing: dict[OffsetKey, GroupOffset] = {}
+    for key, value in stored.items():
+        group, topic, _ = key
+        if key in at_source or topic not in settled_topics:
+            continue
+        if is_wanted(group):
+            missing[key] = value._replace(offset=-1)
+    for is_share in (False, True):
+        keys = [key for key, value in missing.items() if value.is_share == is_share]
+        await confirm_gone(source, keys, is_share=is_share)
+    return missing
+
+
+def _reasons_not_stored(
+    copying: Mapping[str, str], doubtful: Collection[str], waiting: Mapping[str, str]
+) -> dict[str, str]:
+    """Returns, by topic name, why some group offsets in the topic were not stored.
+
+    `copying` maps topic names to ids. `waiting` maps a topic id to a group with members here.
+    """
+    reasons = {
+        name: f"{name}: its group offsets are not copied until the source is known to have the same records"
+        for name in doubtful
+    }
+    for name, topic_id in copying.items():
+        if topic_id in waiting:
+            reasons[name] = (
+                f"{name}: group {shortened(waiting[topic_id])!r} has members here, so it cannot "
+                "take its offsets from the source; stop them"
+            )
+    return reasons

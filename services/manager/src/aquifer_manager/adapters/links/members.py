@@ -26,18 +26,16 @@ async def assigned_topics(
     by a request of its own. Classic groups that are not consumers are skipped.
     """
     found: set[tuple[str, str]] = set()
-    by_request = defaultdict(list)
+    by_request = defaultdict(list)  # The name of a describe request -> the ids of its groups.
     for row in listed:
         if (kind := type_of(row)) in ("consumer", "share", "streams"):
             by_request[f"{kind}_group_describe"].append(row.group_id)
         elif row.protocol_type == "consumer":
             by_request["describe_groups"].append(row.group_id)
     for request, names in by_request.items():
-        is_classic = request == "describe_groups"
+        ids_field = "groups" if request == "describe_groups" else "group_ids"
         for start in range(0, len(names), _GROUPS_PER_REQUEST):
-            fields = {
-                "groups" if is_classic else "group_ids": names[start : start + _GROUPS_PER_REQUEST]
-            }
+            fields = {ids_field: names[start : start + _GROUPS_PER_REQUEST]}
             response = await source.ask(
                 coordinator, request, include_authorized_operations=False, **fields
             )
@@ -61,7 +59,7 @@ def _topics(group: Any, member: Any, request: str) -> set[str]:
     if request == "streams_group_describe":
         parts = group.topology.subtopologies if group.topology else None
         return {topic for part in parts or () for topic in part.source_topics}
-    if request != "describe_groups":
+    if request != "describe_groups":  # The group is of type `consumer` or `share`.
         assigned = (topic.topic_name for topic in member.assignment.topic_partitions)
         return {*member.subscribed_topic_names, *assigned}
     # Imported on use: kio would slow down the start of every manager.

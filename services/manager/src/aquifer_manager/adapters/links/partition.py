@@ -95,23 +95,26 @@ class PartitionCopy:
         self.seen: SourceLog | None = None
         self.seen_ms = 0
         self.has_diverged = earlier.has_diverged
-        self.expired_offsets = 0
+        self.expired_offsets = 0  # How many the source's retention deleted before they were copied.
         self.listing: Final = Failure()
         self.copying: Final = Failure()
         self.steps, self.written_offset = 0, -1
         self.is_stale = True
         self.is_held = self.is_doubtful = self.is_outdated = False
         self._context = context
-        self._end: CopyEnd | None = None
+        self._end: CopyEnd | None = None  # The cached epochs and open transactions at the end.
+        # The source's leader epoch in which the copy was last confirmed. None asks for a check.
         self._checked_epoch: int | None = None
-        self._first_start: int | None = None
+        self._first_start: int | None = None  # The source's log start when it was first seen.
         self._completeness = Completeness(earlier.complete_ms)
         # True until `observe` has decided whether an earlier manager left the copy doubtful.
         self._is_inherited = True
-        # The copy is known to have missed no tombstone as of `_safe_ms`.
+        # The copy is known to have missed no tombstone as of `_safe_ms`. A comparison last read
+        # copied records at `_compared_ms`, and the next one may begin at `_comparison_due_ms`.
         self._safe_ms = self._compared_ms = self._comparison_due_ms = 0
         self._comparison: Comparison | None = None
-        self._stepped_for: SourceLog | None = None
+        self._stepped_for: SourceLog | None = None  # The listing that the last step used.
+        # When the last step began, and when a step last copied all decided records.
         self._stepped_s = self._caught_up_s = -math.inf
 
     @property
@@ -123,8 +126,8 @@ class PartitionCopy:
     def complete_ms(self) -> int:
         """The time at which the source had no record that the copy lacks; 0 if that is unknown.
 
-        It stands still while the copy is doubtful, which passes the doubt on to the next manager
-        through `TopicProgress`.
+        This time does not advance while the copy is doubtful. The next manager reads the old time
+        from `TopicProgress`, and so doubts the copy too.
         """
         return self._completeness.complete_ms
 
@@ -139,7 +142,8 @@ class PartitionCopy:
     def has_all(self) -> bool:
         """Whether the copy is complete and free of doubt, as of the source's last listing.
 
-        It then has all decided records, none that the source has deleted, and the same history.
+        Such a copy is confirmed, has all decided records, and has no record that the source has
+        deleted. Its last step did not fail (`copying.cause`), and it is known not to be doubtful.
         """
         seen, extent = self.seen, self.extent
         return (
@@ -177,14 +181,15 @@ class PartitionCopy:
         doubtful. After a failed listing, the copy must be confirmed again.
         """
         if self._is_inherited and configs is not None and self.extent is not None:
-            # Another manager may have read a compacted range after its last report.
+            # The previous manager may have missed a tombstone after its last report. So the copy is
+            # doubtful if the source could have removed one since the copy was last complete.
             has_records = self.extent.start_offset < self.extent.end_offset
             self.is_doubtful, self._is_inherited = (
                 has_records and self._may_have_missed_tombstone(configs),
                 False,
             )
         error = log if isinstance(log, AquiferError) else None
-        if self.listing.cause and not error:
+        if self.listing.cause and not error:  # The source is back, perhaps from a backup.
             self.doubt_history()
         self.listing.note(error, self._context.clock.monotonic_s())
         if isinstance(log, SourceLog):
@@ -213,15 +218,19 @@ class PartitionCopy:
         """Returns whether to take a step now.
 
         A step is due to retry after a failure, to follow the source's log start, to confirm the
-        copy, to copy new records, or to compare a doubtful copy. `delay_s` is the shortest time
-        between two segments. `is_hurried` means that a promotion is waiting, which cancels that
-        delay and the pause between comparisons.
+        copy, to copy new records, or to compare a doubtful copy.
+
+        `delay_s` is the shortest time between two segments. `is_hurried` means that a promotion is
+        waiting. The delay is then ignored, and the call also ends the pause between comparisons.
         """
         if is_hurried:
             delay_s = self._comparison_due_ms = 0
         seen, extent, now_s = self.seen, self.extent, self._context.clock.monotonic_s()
+        # A step needs both sides' offsets, a new listing since the last step, and something to do.
         if seen is None or extent is None or seen is self._stepped_for or self.has_all:
             return False
+        # No step starts while one runs, while a promotion holds the copy, or before `observe` has
+        # decided whether it is doubtful. An outdated copy, once confirmed, waits to be replaced.
         if (
             self.is_busy
             or self.is_held
@@ -229,11 +238,12 @@ class PartitionCopy:
             or (self.is_outdated and self.is_confirmed)
         ):
             return False
-        if self.copying.cause:
+        if self.copying.cause:  # The last step failed.
             return now_s - self._stepped_s >= min(delay_s, _RETRY_S)
         source_has_changed = seen.start > extent.start_offset or self._needs_confirmation(
             seen, extent
         )
+        # A comparison begins only when the copy has caught up, but continues after that.
         may_compare = self._comparison is not None or extent.end_offset >= seen.stable
         has_more = extent.end_offset < seen.stable and now_s - self._caught_up_s >= delay_s
         return source_has_changed or has_more or (may_compare and self._must_compare())
@@ -243,7 +253,9 @@ class PartitionCopy:
         seen, extent = self.seen, self.extent
         if not (seen and extent and self.is_confirmed) or self.is_doubtful or self.copying.cause:
             return False
+        # In a tiered topic, the records count as on disk only if the copy has caught up before.
         is_local = not configs.is_tiered or self._caught_up_s > -math.inf
+        # The copy must end within the source's log, at most `_FEW_OFFSETS` before its stable end.
         return (
             is_local
             and max(seen.start, seen.stable - _FEW_OFFSETS) <= extent.end_offset < seen.stable
@@ -283,9 +295,9 @@ class PartitionCopy:
     async def cut_off(self) -> tuple[int, int]:
         """Ends the copy where it is, for a forced promotion.
 
-        Transactions that are open at the copy's end are aborted in a last segment. Unfinished
-        uploads beyond that end are deleted, because a rebuild would prefer them to the records that
-        get their offsets after the promotion.
+        First, unfinished uploads beyond the copy's end are deleted. New records will get those
+        offsets after the promotion, and a rebuild would prefer the uploads to the new records.
+        Then a closing segment aborts the transactions that are open at the copy's end.
 
         Returns:
             The end of the copied offsets, and the number of aborted transactions.
@@ -306,20 +318,24 @@ class PartitionCopy:
             await parts.deletion.roll_back(segment)
         # An upload may have finished before its rollback, which moves the copy's end.
         self.adopt(extent := await extents.answer(self.where))
+        # `end` will have the open transactions, which the last segment normally records. If the
+        # last offset lies in a gap of lost records, that segment is gone.
         is_end_lost = has_lost_end(extent)
         if not is_end_lost:
             end = await self._known_end(extent)
         elif last_finished is None or last_finished.end_offset < extent.start_offset:
+            # No segment precedes the gap, so no transaction is open.
             end = CopyEnd(offset=extent.end_offset)
         else:
-            # The outcomes of the transactions that were open before the gap are lost with it.
+            # The transactions that were open before the gap stay open, as their markers are lost.
             end = replace(await self._end_of(last_finished), offset=extent.end_offset)
         if end.transactions or is_end_lost:
             with parts.scratch() as file:
                 closing_segment = NextSegment(extent.start_offset, end, extent.last_epoch, file)
                 closing_segment.abort_transactions(extent.leader_epoch, parts.clock.now_ms())
                 if not closing_segment.size_bytes:
-                    # The promoted log continues after its last segment, and must not use the lost offsets again.
+                    # The promoted log continues after its last segment. An empty batch after the
+                    # gap keeps it from using the lost offsets again.
                     closing_segment.fill(extent.end_offset + 1, extent.leader_epoch)
                 await self._store(closing_segment, extent)
         return extent.end_offset, len(end.transactions)
@@ -364,11 +380,12 @@ class PartitionCopy:
             if divergence:
                 raise DivergedError(divergence)
         self._checked_epoch = seen.partition.leader_epoch
-        if self.is_outdated:
+        if self.is_outdated:  # The copy is about to be replaced, so nothing is added to it.
             return False
         if seen.start > extent.start_offset:
             extent = await self._raise_start(seen.start, extent, configs)
         reader = SourceReader(context, source, seen, configs, fetched)
+        # While a comparison runs, or if there is nothing to copy, a step can only compare.
         if self._comparison is not None or extent.end_offset >= seen.stable:
             return self._must_compare() and await self._compare(reader, seen, extent)
         return await self._copy(source, reader, seen, configs, extent)
@@ -383,7 +400,8 @@ class PartitionCopy:
     ) -> bool:
         """Reads and stores the next segment. Returns whether another step is due at once.
 
-        That is so if the source has further decided records, or if a comparison has begun.
+        Another step is due if the source has further decided records, or if this step has begun a
+        comparison.
         """
         context = self._context
         if extent.start_offset == extent.end_offset:
@@ -400,7 +418,8 @@ class PartitionCopy:
         if segment.end.offset < seen.stable:
             return True
         self._caught_up_s = context.clock.monotonic_s()
-        # The comparison begins here, because a busy source would always have more to copy first.
+        # The copy has just caught up, so a due comparison begins at once. By the next listing, a
+        # busy source would have new records again, and the comparison would never begin.
         if self._must_compare():
             self._comparison = Comparison(extent.start_offset, context.clock.now_ms())
         return self._comparison is not None
@@ -429,8 +448,9 @@ class PartitionCopy:
         if not has_ended:
             return True
         if comparison.has_doubt and seen_ms <= self._compared_ms:
-            # A record that replaces a removed value may lie beyond the source's end as it was
-            # listed, so the result waits for a listing that is newer than the compared records.
+            # The source lacks a value that the copy has. That is harmless if a newer record has
+            # replaced it, but such a record may lie beyond the end that was listed at `seen_ms`.
+            # So the result waits for a listing that is newer than the compared records.
             return False
         now_ms, self._comparison = parts.clock.now_ms(), None
         self.is_outdated = self.is_doubtful = comparison.is_outdated(extent.start_offset)
@@ -443,10 +463,11 @@ class PartitionCopy:
     ) -> str:
         """Returns how the source's log differs from the copy at the copy's last record, or "".
 
-        The check uses the leader epoch of `seen`. Fetches name that same epoch, so the result holds
-        for them too.
+        The check uses the leader epoch of `seen`. The step's fetches name the same epoch, so they
+        cannot return another history than the one that was checked.
         """
         leader_epoch = seen.partition.leader_epoch
+        # Whether the source should still have the copy's last record, so that it can be compared.
         has_last = is_comparable(extent, seen.start) and extent.last_epoch <= leader_epoch
         epoch_end = await source.epoch_end(seen.partition, extent.last_epoch) if has_last else None
         offsets = range(seen.start, seen.end)
@@ -477,6 +498,7 @@ class PartitionCopy:
         read = context.parts.storage.fetch_records(await self._last_segment(extent), offset, 1)
         async with closing(read) as pieces:
             copied_data = b"".join([piece async for piece in pieces])
+        # Only the first batch of each side is compared. If a side has none, the result is True.
         return all(
             map(
                 may_be_same_batch,
@@ -497,7 +519,8 @@ class PartitionCopy:
         await self._context.service.extend_linked_log(
             run=self._context.run, topic_id_partition=tip_to_pb(self.where), log_start_offset=offset
         )
-        # Offsets that were gone before the link began do not count as expired.
+        # If nothing is copied yet, count from the source's log start as it was first seen, because
+        # offsets that were gone before the link began do not count as expired.
         reached = extent.end_offset or self._first_start or 0
         if configs.expires and offset > reached:
             self.expired_offsets += offset - reached
@@ -551,8 +574,10 @@ class PartitionCopy:
     ) -> bool:
         """Adds the source's batches to `segment` until it is full or has all decided records.
 
-        If the source has no batch that an empty segment can take, a batch without records covers
-        the offsets. Returns whether compaction has removed a record from the segment's range.
+        The source may have no batch for the next offsets, as after compaction. If the segment is
+        still empty then, a batch without records covers those offsets, so that the copy advances.
+
+        Returns whether compaction has removed a record from the segment's range.
         """
         is_compacted = False
         while (
@@ -565,15 +590,18 @@ class PartitionCopy:
             try:
                 data = await reader.read(offset, lowest_epoch)
             except SilentError:
+                # The source returned no batch, but may have one. Keep what was read, if anything.
                 if segment.size_bytes:
                     break
                 raise
+            # For a small segment, a thread would cost more than the work itself.
             if data and segment.size_bytes + len(data) < _INLINE_BYTES:
                 is_compacted |= segment.add(data, seen.stable)
             elif data:
                 is_compacted |= await asyncio.to_thread(segment.add, data, seen.stable)
-            # Either the source has no further batch, or its next one does not fit this segment.
-            # `data` is None if the source has throttled the link, and the loop then reads again.
+            # The segment ends if the source has no further batch (empty `data`), or if its next
+            # batch, at offset `segment.beyond`, does not fit. If the source has throttled the link,
+            # `data` is None, and the loop reads again.
             if data == b"" or segment.beyond is not None:
                 if not segment.size_bytes:
                     until = min(segment.beyond or seen.stable, offset + MAX_FILLED)
