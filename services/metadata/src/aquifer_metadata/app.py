@@ -217,6 +217,8 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         await check_schema(database)
         await initialize_cluster(database)
         signal = await stack.enter_async_context(ChangeSignal(database))
+
+        # These parts notice lost commits, and keep track of whether commits survive a failover.
         positions = SqlPositionStore(database.reserved)
         detector = RollbackDetector(positions, SystemClock())
         durability = Durability(database, is_stated=settings.database.durable)
@@ -225,8 +227,9 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         manifests = AwaitedManifests(
             SqlManifestDemand(database, signal), durability, lambda: levels.level, SystemClock()
         )
-        attendance = Attendance(SqlRosterStore(database), SystemClock())
+        attendance = Attendance(SqlRosterStore(database), SystemClock())  # Keeps the roster.
         intake = Intake()
+
         server = GrpcServer(
             settings.grpc,
             name="metadata",
@@ -248,6 +251,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
                 manifests.overdue_s,
             ),
         )
+
         for loop in (
             SupervisedLoop(
                 "rollback detection",
@@ -272,12 +276,15 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             _serve_links(settings, server, database, signal),
         ):
             await stack.enter_async_context(loop)
+
         await epochs.set_epoch_length(database, settings.cluster.wal_epoch_ms)
-        # Tick before serving, because the WAL floor of a restored backup must not be served.
+        # Bring the WAL epoch and floor up to date before serving. If the database was restored from
+        # a backup, brokers must not get the backup's old floor.
         await epochs.tick(database, signal)
         journal = SqlJournalStore(database, detector, durability)
         for loop in _serve_diskless(settings, server, database, signal, journal):
             await stack.enter_async_context(loop)
+
         yield await stack.enter_async_context(
             serving(
                 server,
@@ -462,10 +469,8 @@ def _serve_reports(
     fates: Fates,
 ) -> list[SupervisedLoop]:
     """Adds the services for Apache Kafka, read replicas and the roster, and returns their loops."""
-    replica_source, read_replica = (
-        SqlReadReplicaSource(database),
-        ReadReplicaServicer(SqlReadReplicaStore(database, signal)),
-    )
+    replica_source = SqlReadReplicaSource(database)
+    read_replica = ReadReplicaServicer(SqlReadReplicaStore(database, signal))
     server.add(add_ReplicaSourceServiceServicer_to_server, ReplicaSourceServicer(replica_source))
     server.add(add_ReadReplicaServiceServicer_to_server, read_replica)
     clusters = SqlKafkaClusters(database, fates)
@@ -558,12 +563,15 @@ def _serve_remote_logs(
     segment_servicer = RemoteLogHistoryServicer(
         manager, manager.past, metadata_topic.ownership, summaries=manager, pauses=manager
     )
+    # If Apache Kafka's first copy of a partition begins below the log start, the records below that
+    # start were deleted before tiering began. They are recorded as having no grace period.
     segment_servicer.on_partly_deleted = _fates(settings, database).copy_begins_below
     server.add(add_RemoteLogMetadataServiceServicer_to_server, segment_servicer)
     watch_servicer = SegmentWatchServicer(manager.watches, metadata_topic.ownership)
     server.add(add_SegmentWatchServiceServicer_to_server, watch_servicer)
     server.add(add_SegmentReplacementServiceServicer_to_server, SegmentReplacementServicer(manager))
-    # Segments that retention deleted just before their topic stay in the trash for the grace period.
+    # A deleted topic is remembered for the length of the history, and at least for the grace period,
+    # because segments that retention deleted just before the topic stay in the trash that long.
     kept_ms = max(settings.remote_log.history_days * _DAY_MS, _trash_policy(settings).grace_ms or 0)
     topic_forgetting = TopicForgetting(database, signal, SystemClock(), kept_ms=kept_ms)
 

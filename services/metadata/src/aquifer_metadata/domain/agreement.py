@@ -70,9 +70,12 @@ def agree(
 ) -> ClusterDefault | None:
     """Returns the cluster's new default for `key`; None until a broker has reported a value.
 
-    While the brokers differ, the current default stays; a cluster without one takes the value that
-    deletes least. A value that all brokers share is adopted if the change is deliberate, affects no
-    topic, or deletes nothing that the current default keeps.
+    While the brokers have different values, the current default stays and carries a dispute. A
+    cluster without a default then takes the value that deletes least.
+
+    A value that all brokers share is adopted if the change is deliberate, affects no topic, or
+    deletes nothing that the current default keeps. Otherwise the current default stays, with a
+    dispute.
 
     Args:
         key: The topic config.
@@ -92,17 +95,20 @@ def agree(
     value_in_force = safest if current is None else current.value
     if len(distinct) > 1:
         return ClusterDefault(key=key, value=value_in_force, dispute=_described(values))
+    common_value = distinct[0]
+    # An operator has just edited the default, or has set it in the cluster-wide dynamic config.
+    is_set_by_operator = key in trigger.edited or key in brokers.shared
     # Omitting the setting does not count as deliberate: the broker's file may come from a template.
     is_stated_by_all = all(key in stated for stated in brokers.stated.values())
-    is_deliberate = (
-        key in trigger.edited or key in brokers.shared or (is_stated_by_all and trigger.has_waited)
-    )
-    if is_deliberate or not is_relied_on or _keeps_all(key, safest, value_in_force):
-        return ClusterDefault(key=key, value=safest)
+    # The waiting time lets restarting brokers with the old value register again.
+    is_deliberate = is_set_by_operator or (is_stated_by_all and trigger.has_waited)
+    if is_deliberate or not is_relied_on or _keeps_all(key, common_value, value_in_force):
+        return ClusterDefault(key=key, value=common_value)
     return ClusterDefault(
         key=key,
         value=value_in_force,
         dispute=f"{_described(values)}, but {value_in_force or 'none'} on brokers that have left",
+        # The dispute will end by itself if only the waiting time is still running.
         is_changing=is_stated_by_all and trigger.is_awaited,
     )
 
@@ -113,10 +119,13 @@ def _keeps_all(key: str, value: str, other: str) -> bool:
     Except for `cleanup.policy`, the values are limits, and -1 means unlimited.
     """
     if key == "cleanup.policy":
+        # Each policy deletes records, so `value` may have only policies that `other` has too.
         return set(value.split(",")) <= {"", *other.split(",")}
     if value in (other, "-1"):
         return True
-    return bool(value and other) and 0 <= int(other) <= int(value)
+    if not value or not other:
+        return False  # An unset limit cannot be compared with a number.
+    return 0 <= int(other) <= int(value)
 
 
 def _described(values: Mapping[int, str]) -> str:
@@ -124,10 +133,10 @@ def _described(values: Mapping[int, str]) -> str:
     brokers_by_value = defaultdict(list)
     for broker_id, value in values.items():
         brokers_by_value[value].append(str(broker_id))
-    return " and ".join(
-        (
-            f"{value or 'none'} on broker{'s' if len(ids) > 1 else ''} "
-            f"{', '.join(ids[:_NAMED_BROKERS])}{' and others' if len(ids) > _NAMED_BROKERS else ''}"
-        )
-        for value, ids in brokers_by_value.items()
-    )
+    descriptions = []
+    for value, ids in brokers_by_value.items():
+        plural = "s" if len(ids) > 1 else ""
+        named = ", ".join(ids[:_NAMED_BROKERS])
+        others = " and others" if len(ids) > _NAMED_BROKERS else ""
+        descriptions.append(f"{value or 'none'} on broker{plural} {named}{others}")
+    return " and ".join(descriptions)

@@ -37,6 +37,7 @@ class BrokerDefaults:
         """
         self._static = static
         shared = dynamic.get("", {})
+        # `None` as the first argument of `_parse_defaults` leaves out the built-in defaults.
         self.stated = {
             broker_id: _parse_defaults(None, properties, shared, dynamic.get(str(broker_id), {}))
             for broker_id, properties in sorted(static.items())
@@ -45,8 +46,9 @@ class BrokerDefaults:
         """The topic defaults that each broker sets explicitly, for the brokers that report their file."""
         self.shared = _parse_defaults(None, shared)
         """The topic defaults that the cluster-wide dynamic config sets."""
-        # Each distinct set of defaults is kept once. Its key names the owner for error messages:
-        # the first broker that has this set.
+        # Maps a label for error messages, such as "broker 1", to that broker's complete defaults.
+        # Brokers with equal defaults share the entry of the first. If no broker is registered, the
+        # only entry has the cluster-wide dynamic defaults.
         self._defaults_by_owner = {} if static else {"all brokers": _parse_defaults(None, shared)}
         for broker_id, properties in sorted(static.items()):
             defaults = _parse_defaults(properties, shared, dynamic.get(str(broker_id), {}))
@@ -85,9 +87,9 @@ class BrokerDefaults:
     ) -> list[ConfigChange]:
         """Returns the changes, preceded by a SET of the default `cleanup.policy` if they need one.
 
-        An APPEND or a SUBTRACT needs a list to start from. So the SET is added if the first change
-        of `cleanup.policy` is one of these, and the topic's present configs (`before`) do not set
-        the policy.
+        An APPEND or a SUBTRACT needs a list to start from. If the topic's present configs
+        (`before`) do not set `cleanup.policy`, that list is the brokers' default. For example,
+        "APPEND compact" becomes "SET delete, APPEND compact".
 
         Raises:
             InvalidConfigurationError: The SET is needed, but the brokers have different defaults.
@@ -110,6 +112,7 @@ class BrokerDefaults:
                 f" ({' and '.join(sorted(default_policies))}); set the whole list instead",
                 metadata={"key": _POLICY},
             )
+        # This has one change, or none if the brokers' default is unknown.
         set_to_default = [
             replace(first_policy_change, operation=ConfigOperation.SET, value=policy)
             for policy in default_policies

@@ -104,9 +104,9 @@ class Replication:
     def is_synchronous(self) -> bool:
         """Whether commits can complete now, and only once a standby has them."""
         non_standbys, required = len(self._listed_non_standbys), self.requirement.count
-        return self.has_fsync and non_standbys < required <= non_standbys + len(
-            self._listed_standbys
-        )
+        needs_a_standby = non_standbys < required
+        can_commit = non_standbys + len(self._listed_standbys) >= required
+        return self.has_fsync and needs_a_standby and can_commit
 
     def report(self, basis: Basis) -> DurabilityReport:
         """Returns the advice for the operator.
@@ -154,8 +154,11 @@ class Replication:
     def _standby_warnings(self) -> Iterator[str]:
         """Yields a warning if a failover could promote a standby that lacks commits.
 
-        Unlisted standbys beside listed ones, and a quorum, draw no warning, because failover
-        managers such as Patroni set them up and respect them.
+        There are three cases: commits wait for no standby, a non-standby can confirm commits, or
+        commits wait for only the first few of the listed standbys.
+
+        Two other setups draw no warning: a quorum (`ANY n`), and unlisted standbys beside listed
+        ones. Failover managers such as Patroni create these setups and promote the right standby.
         """
         required, candidates = self.requirement.count, self._candidates
         if not required:
@@ -181,17 +184,16 @@ class Replication:
 
     def _blockage(self) -> str:
         """Returns why no commit can complete, with the remedy; empty if enough receivers can confirm."""
-        required, connected = (
-            self.requirement.count,
-            len(self._listed_standbys) + len(self._listed_non_standbys),
-        )
+        required = self.requirement.count
+        connected = len(self._listed_standbys) + len(self._listed_non_standbys)
         if connected >= required:
             return ""
         # The connected candidates come first, so the rest are away.
         away = _joined(self._candidates[connected:])
+        away_note = f" (not connected: {away})" if away else ""
         return (
             f"PostgreSQL commits nothing, because it waits for {required} of its standbys and {connected} can confirm"
-            f"{away and f' (not connected: {away})'}; start a standby, or correct synchronous_standby_names"
+            f"{away_note}; start a standby, or correct synchronous_standby_names"
         )
 
     def _failover_advice(self, basis: Basis) -> str:
@@ -199,12 +201,13 @@ class Replication:
         required, candidates = self.requirement.count, self._candidates
         if not required:
             unlisted = _joined(self._unlisted_standbys)
-            return (
-                unlisted and f"A failover to {unlisted} can lose commits, and then needs a rebuild."
-            )
+            if not unlisted:
+                return ""
+            return f"A failover to {unlisted} can lose commits, and then needs a rebuild."
         if self._listed_non_standbys or len(candidates) < required:
-            return ""
-        # A listed standby lacks what was committed while the list was empty, until it has confirmed a later commit.
+            return ""  # `_standby_warnings` and `_blockage` report these two faults.
+        # Being listed does not prove that a standby has every commit. It may lack the commits from
+        # before it was listed, until it has confirmed a later one. `basis` is NEITHER until then.
         if basis is Basis.NEITHER or not self.is_synchronous:
             return "No standby is known to have every commit, so a failover may need a rebuild."
         if len(candidates) == required:

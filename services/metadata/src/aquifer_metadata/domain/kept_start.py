@@ -57,12 +57,16 @@ class KeptStart:
         return self.steps[-1].end_offset if self.steps else self.offset
 
     def owed_offset(self, now_ms: int) -> int | None:
-        """Returns the offset from which every deleted record is still in its grace period; None if that is unknown."""
+        """Returns the offset from which every deleted record is still in its grace period.
+
+        Returns None if there are no steps, or if the answer is a step's unknown start offset.
+        """
         if not self.steps:
             return None
         first = self.steps[0]
-        # A step's `until_ms` counts from its last rise, but the segments of its first rise leave
-        # the store's trash when their own grace period ends.
+        # A step can hold several rises, and its `until_ms` counts from the last one. The segments
+        # of its first rise leave the trash earlier, by the time between the two rises. From then
+        # on, only the records after the step are sure to be in their grace period.
         is_first_rise_in_grace = now_ms < first.until_ms - (first.last_ms - first.first_ms)
         return first.start_offset if is_first_rise_in_grace else first.end_offset
 
@@ -71,6 +75,9 @@ class KeptStart:
 
         Both offsets are inclusive. The result is 0 if no such record is in its grace period.
         """
+        # Each step covers the offsets from the end of the previous step to its own end. The steps
+        # that overlap the two offsets count. `max` keeps a clock that is behind the time of the
+        # rise from lengthening the result.
         step_starts = (self.offset, *(step.end_offset for step in self.steps))
         left_ms = (
             step.until_ms - max(now_ms, step.first_ms)
@@ -111,15 +118,17 @@ class KeptStart:
     def after_rise(self, before: int | None, after: int, now_ms: int, grace_ms: int) -> Self:
         """Returns the state after the log start has risen from `before` (None if unknown) to `after`.
 
-        The rise joins the last step if that step began recently and has the same grace period,
-        which bounds the number of steps. Otherwise the rise becomes a new step.
+        To bound the number of steps, the rise joins the last step if that step has the same grace
+        period and began recently. For example, with a grace period of 24 hours, the rises of one
+        hour share a step. Otherwise the rise becomes a new step.
         """
         if after <= self.known_log_start:
             return self
         if before is not None:
             before = max(before, self.known_log_start)
         step, steps = Step(before, after, now_ms, now_ms, now_ms + grace_ms), list(self.steps)
-        # A step's grace period is `until_ms - last_ms`. A step spans a share of the longest one.
+        # A step's grace period is `until_ms - last_ms`. The rises of one step may be at most
+        # `max_span_ms` apart, which is a fixed fraction of the longest grace period of any step.
         max_span_ms = (
             max(each.until_ms - each.last_ms for each in (*steps, step)) // _STEPS_PER_GRACE
         )
@@ -128,8 +137,9 @@ class KeptStart:
             and (last := steps[-1]).until_ms - last.last_ms == grace_ms
             and now_ms - last.first_ms <= max_span_ms
         ):
-            now_ms = max(now_ms, steps.pop().last_ms)
-            step = last._replace(end_offset=after, last_ms=now_ms, until_ms=now_ms + grace_ms)
+            # Replace the last step with one that includes this rise. Its time never moves back.
+            rise_ms = max(now_ms, steps.pop().last_ms)
+            step = last._replace(end_offset=after, last_ms=rise_ms, until_ms=rise_ms + grace_ms)
         return replace(self, steps=[*steps, step])
 
     def after_fall(self, log_start_offset: int) -> Self:
@@ -152,8 +162,9 @@ class KeptStart:
     def within(self, log_start_offset: int, since_ms: int) -> Self:
         """Returns the state with a kept start that is not above `log_start_offset`.
 
-        Any excess becomes a step that is dated `since_ms` and already due, but can still be taken
-        back.
+        If the kept start is higher, it is lowered to `log_start_offset`. The offsets in between
+        become a first step, with `since_ms` as the time of its rise. That step is already due, but
+        unlike a raised kept start it can still be taken back.
         """
         if self.offset <= log_start_offset:
             return self

@@ -37,15 +37,16 @@ class LeaseExpiryGuard:
         self._may_expire_from_s = 0.0
 
     def may_expire(self, lease_clock_s: float) -> bool:
-        """Whether overdue leases may be expired now.
+        """Records a check of the leases, and returns whether overdue leases may be expired now.
 
-        Call it once per check, with the current time of the lease clock.
+        Call it once per check. `lease_clock_s` is the current time of the database's clock, by
+        which leases end. The first check, a pause between checks and a jump of that clock each
+        postpone expiry by one lease duration.
         """
         now_s = self._clock.monotonic_s()
         ahead_s = lease_clock_s - now_s
-        if self._last_check_s is None or self._has_paused_or_jumped(
-            now_s - self._last_check_s, ahead_s
-        ):
+        last_s = self._last_check_s
+        if last_s is None or self._has_paused_or_jumped(now_s - last_s, ahead_s):
             self._may_expire_from_s = now_s + self._lease_s
         self._last_check_s, self._ahead_s = now_s, ahead_s
         return now_s >= self._may_expire_from_s

@@ -24,15 +24,16 @@ class DefaultCount:
 def configs_with_factor(new: NewTopic, default: int) -> Mapping[str, str]:
     """Returns a new topic's configs, with its replication factor recorded if it is coordinated.
 
-    A coordinated topic has no replicas, so the factor only decides how many it shows to clients. A
-    factor that the request gives is always recorded. Otherwise the cluster's `default` is recorded,
-    with two exceptions: a default of 1 is left out, so that the topic can show a replica in every
-    zone, and a restored topic keeps the factor in its configs.
+    A coordinated topic has no replicas, so the factor only decides how many replicas it shows to
+    clients. The factor is the request's own, or else the cluster's `default`. `with_factor` leaves
+    the configs of other kinds of topic as they are.
     """
-    # A manual assignment implies the factor. As in Kafka, -1 asks for the default.
+    # With a manual assignment, the factor is the number of the first partition's replicas.
     factor = next(map(len, new.assignments.values()), new.replication_factor)
-    if factor != -1:
+    if factor != -1:  # As in Kafka, -1 asks for the default.
         return with_factor(new.configs, factor)
+    # A default of 1 is not recorded, so that the topic can show a replica in every zone. A restored
+    # topic already has a factor in its configs, and keeps it.
     if default == 1 or declared_factor(new.configs):
         return new.configs
     return with_factor(new.configs, default)
@@ -43,14 +44,16 @@ def default_counts(
 ) -> dict[str, DefaultCount]:
     """Returns the default partition count and replication factor, by property name.
 
-    Each is the metadata service's override, or else the highest value of a registered broker. So a
-    broker that omits a setting, or is stopped, never costs a topic its replicas. Stateless brokers
-    keep no replicas, so they decide the replication factor only if no broker has a disk.
+    Each default is the metadata service's override, or else the highest value among the registered
+    brokers, including stopped ones. Taking the highest means that one broker without the setting
+    cannot lower the replication factor of new topics. Stateless brokers keep no replicas, so they
+    decide the replication factor only if no broker has a disk.
     """
 
     def count(key: str, deciding: Collection[BrokerInfo]) -> DefaultCount:
         if override := overrides.get(key):
             return DefaultCount(value=override, is_certain=True)
+        # The value is None for a broker that has not reported one.
         values = [defaults.count_of(broker.broker_id, key) for broker in deciding]
         return DefaultCount(
             value=max(filter(None, values), default=1), is_certain=bool(values) and all(values)

@@ -131,10 +131,11 @@ class RollbackDetector:
         self._store = store
         self._clock = clock
         self._writer = secrets.token_hex(8)
-        self._writing = asyncio.Lock()
-        self._history: History | None = None
+        self._writing = asyncio.Lock()  # Held while this process commits a position.
+        self._history: History | None = None  # The result of the last read.
         self._last_foreign_call: _ForeignCall | None = None
         self.position: DatabasePosition | None = None
+        # Names the database's cluster and its last rebuild; empty before the first read.
         self.identity = ""
         self._reads: RequestBatcher[DatabasePosition | None, History] = RequestBatcher(
             self._read, most_at_once=2, most_together=_MAX_BATCH
@@ -157,7 +158,7 @@ class RollbackDetector:
             RemoteStorageUnavailableError: The database lacks commits (DATABASE_OUTDATED), or PostgreSQL is unavailable.
         """
         history = self._current()
-        if history is None or not (seen is None or self._is_known_present(seen, history)):
+        if history is None or (seen is not None and not self._is_known_present(seen, history)):
             history = await self._reads.answer(seen)
             # The read has marked the database as outdated if it lacks a position of its own cluster.
             # So a position that a healthy database lacks is foreign.
@@ -209,11 +210,11 @@ class RollbackDetector:
     async def try_covered_change(self, advance: Advance) -> bool:
         """Tries to commit a change and its position in one transaction, which saves a commit.
 
-        `advance` runs that transaction. Returns False if nothing was changed, as when another
-        position is being committed.
+        `advance` runs that transaction. Returns False if nothing was changed. No attempt is made
+        while another position is being committed.
 
-        Behind a connection pooler, where `connections` is None, it never tries: a frozen service
-        would keep its transaction open, and so hold up all other positions.
+        Nor is one made behind a connection pooler, where `connections` is None. If this service
+        froze there, its transaction would stay open and block the commits of all other positions.
         """
         if self._store.connections is None or self._writing.locked():
             return False
@@ -236,6 +237,7 @@ class RollbackDetector:
         The cause is an outdated database, or a caller with a foreign position in the last minute.
         """
         foreign = self._last_foreign_call
+        # The read also checks the refused caller's position again, since a rebuild may accept it.
         history = await self._reads.answer(foreign.position if foreign else None)
         if history.outdated:
             return history.problem
@@ -275,19 +277,22 @@ class RollbackDetector:
             for position in seen
             if position.cluster == history.cluster and not history.contains(position)
         ]
-        # A database that is already outdated is marked again only for a newer lost position.
-        if lost and (history.newest is None or not history.outdated or max(lost) > history.newest):
-            self._history = None
+        # A database that is already outdated is marked again only for a lost position that is newer
+        # than its own newest one.
+        if lost and (not history.outdated or history.newest is None or max(lost) > history.newest):
+            self._history = None  # No call may be admitted on the cached history meanwhile.
             await self._store.mark_outdated(max(lost))
             history = await self._store.history(writers)
-        if history.outdated and not (self._history and self._history.outdated):
+        was_outdated = self._history is not None and self._history.outdated
+        if history.outdated and not was_outdated:
             logger.critical("database_outdated", remedy=history.problem)
         self._history = history
         self.identity = identity_of(history.cluster, history.rebuilt_through)
         if not history.outdated:
             if self.position in seen and not history.contains(self.position):
-                # This process's position is foreign, so it has moved to another cluster's database.
-                # It starts afresh, and the callers' positions decide whether they are served.
+                # A healthy database lacks this process's position, so the process has been moved
+                # to another cluster's database. It forgets its position and takes a new writer
+                # name. Each caller's own position still decides whether that caller is served.
                 self.position, self._writer = None, secrets.token_hex(8)
             self._remember_if_newer(history.newest)
         return [history] * len(asked)

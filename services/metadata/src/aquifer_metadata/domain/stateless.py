@@ -48,6 +48,8 @@ def with_default_mode(
     """
     if is_coordinated(configs) or not are_all_stateless(brokers):
         return configs
+    # This adds the two diskless settings where they are unset. A value that the request has set
+    # itself stays, and is refused below unless it makes the topic coordinated.
     completed_configs = with_implied_mode(configs)
     for key, suits_stateless in (
         (DISKLESS_ENABLE, is_true(completed_configs, DISKLESS_ENABLE)),

@@ -97,14 +97,19 @@ class DeletedSegment:
 def keep_ms(segment: DeletedSegment, rules: TrashRules) -> int:
     """Returns how long a deleted segment stays in the trash.
 
-    A failed copy skips the trash, and so does a segment whose topic has had its grace period. So do
-    the inputs of a merge or a compaction (the reason `REPLACED`), because their output, which
-    begins at the kept start, was seen in the store.
+    Three kinds of segment skip the trash:
+
+    - A failed copy.
+    - A segment of a deleted topic whose grace period has ended.
+    - An input of a merge or a compaction (the reason `REPLACED`). The output was seen in the store,
+      and has the records from the kept start on.
 
     A segment below the log start stays for what is left of its records' grace period (`owed_ms`).
-    Any other segment stays for at least a whole grace period. In a compacted topic, the stay ends
-    no later than the time by which compaction would have reached a tombstone that it has not seen
-    yet.
+    Any other segment stays for at least a whole grace period.
+
+    In a compacted topic the stay may be shorter, so that the trash does not keep a record for
+    longer than compaction would after its tombstone. The limit is `max.compaction.lag.ms`, or a
+    week if that is less, minus the time for which the oldest uncompacted segment has waited.
     """
     configs = segment.configs or {}
     if segment.is_failed_copy or segment.is_released or segment.first_word == REPLACED:
@@ -129,7 +134,8 @@ def reason_of(segment: DeletedSegment) -> TrashReason:
         return TrashReason.BELOW_LOG_START  # A log forgets the leader epochs below its start.
     if segment.configs is None:
         return reason
-    # The topic still exists and is not Apache Kafka's, so two of the reasons cannot be meant as such.
+    # A topic with configs still exists, and belongs to broker nodes. So a deleted partition means
+    # that tiering was disabled, and an empty reason does not point to Apache Kafka.
     if reason is TrashReason.PARTITION_DELETED:
         return TrashReason.TIERING_DISABLED
     return TrashReason.UNKNOWN if reason is TrashReason.APACHE_KAFKA else reason

@@ -94,12 +94,12 @@ class AccessControlServicer(AccessControlServiceServicer):
     async def AlterClientQuotas(
         self, request: pb.AlterClientQuotasRequest, context: object
     ) -> pb.AlterClientQuotasResponse:
-        await self._store.alter_quotas(
-            {
-                quota_key_from_pb(change): change.bytes_per_second
-                if change.HasField("bytes_per_second")
-                else None
-                for change in request.changes
-            }
-        )
+        """Sets client quotas. A change without `bytes_per_second` removes its quota."""
+        rates = {
+            quota_key_from_pb(change): (
+                change.bytes_per_second if change.HasField("bytes_per_second") else None
+            )
+            for change in request.changes
+        }
+        await self._store.alter_quotas(rates)
         return pb.AlterClientQuotasResponse()

@@ -50,8 +50,8 @@ class AwaitedManifestServicer(AwaitedManifestServiceServicer):
     ) -> AsyncIterator[pb.ClaimManifestTurnResponse]:
         """Yields one response if the caller gets the turn to write a manifest, and otherwise none.
 
-        The caller's `stored_sequences` first show whether the database is older than the bucket's
-        manifests.
+        `stored_sequences` has the numbers of the manifests that the caller has seen in the bucket.
+        If this database has not exported them, it is marked as outdated and the call fails.
         """
         if request.stored_sequences:
             await self._recovery.require_exports(request.stored_sequences)
@@ -101,9 +101,10 @@ class AwaitingGuard:
             # A call that has added nothing does not wait, so that applications that create their
             # topics at every start do not fail in an outage of the store.
             has_added = any(not result.error_reason for result in response.results)
-            # A request that gives a topic id may bring back an earlier topic.
+            # A request that gives a topic id may bring back an earlier topic, so it always waits.
             may_restore = name == "CreateTopics" and any(new.topic_id for new in request.topics)
             return has_added and (may_restore or await self._manifests.is_exposed())
+        # Changes that remove or protect data always wait. The other changes wait only if exposed.
         return name in _REMOVE_OR_PROTECT or (
             name in _OTHER_CHANGES and await self._manifests.is_exposed()
         )

@@ -104,9 +104,13 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     ) -> AsyncIterator[pb.ExportManifestResponse]:
         """Streams a new cluster manifest in parts, each with the export's summary fields.
 
-        If the stored manifest is current, or the new one is too large, it sends one message without
-        data. A caller that does not accept that message for a manifest that is too large, or that
-        cannot wait for several journal shards, gets an error instead.
+        If the stored manifest is still current, or the new one is too large (`used_percent` is 100
+        or more), the only message is a summary without data.
+
+        Raises:
+            InvalidRequestError: The manifest is too large and the caller has not set
+                `accepts_summary`, or the caller must wait for the mirrors of several journal shards
+                and has not set `accepts_shards`.
         """
         export = await self._store.export(
             request.cluster_id,
@@ -173,7 +177,12 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def RestoreJournal(
         self, request: pb.RestoreJournalRequest, context: object
     ) -> pb.RestoreJournalResponse:
-        """Stores one part of a rebuilt journal: logs, their chunks, and possibly the shards' heads."""
+        """Stores one part of a rebuilt journal.
+
+        A part has logs and their journal *chunks*, each of which lists a run of a log's batches. It
+        may also have the *head* of each shard, which is the shard's last round, and the list of the
+        WAL files that the rebuild has read.
+        """
         check_topic_names(*(log.topic for log in request.logs))
         if not all(0 <= shard < MAX_SHARDS for shard in (request.shard, *request.other_heads)):
             raise InvalidRequestError(f"shards are numbered from 0 to {MAX_SHARDS - 1}")
@@ -199,9 +208,11 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
                     shard: Head(other.sequence, other.hash)
                     for shard, other in request.other_heads.items()
                 },
-                read_files=request.read_files.SerializeToString()
-                if request.HasField("read_files")
-                else None,
+                read_files=(
+                    request.read_files.SerializeToString()
+                    if request.HasField("read_files")
+                    else None
+                ),
             )
         )
         return pb.RestoreJournalResponse()
@@ -271,8 +282,15 @@ def _page(result: ports.RestoreResult, start: int) -> pb.RestoreClusterResponse:
         trashed_topics=dict(islice(result.trashed_topics.items(), start, end)),
         trashed_logs=result.trashed_logs[start:end],
     )
-    lists = (result.topics, result.dropped_topics, result.known_logs, result.excluded_topic_ids)
-    has_more = max(map(len, (*lists, result.trashed_topics, result.trashed_logs))) > end
+    longest = max(
+        len(result.topics),
+        len(result.dropped_topics),
+        len(result.known_logs),
+        len(result.excluded_topic_ids),
+        len(result.trashed_topics),
+        len(result.trashed_logs),
+    )
+    has_more = longest > end
     return pb.RestoreClusterResponse(**asdict(page), next_topic=end if has_more else 0)
 
 

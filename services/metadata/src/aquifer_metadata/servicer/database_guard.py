@@ -98,7 +98,10 @@ class DatabaseGuard:
         """
         if call.name in _UNGUARDED:
             return await handle()
-        detector, is_admitted = self._detector, await self._admit(call)
+        detector = self._detector
+        is_admitted = await self._admit(
+            call
+        )  # False for a recovery's call on an outdated database.
         mark = detector.mark  # Lets `cover_change` notice a failover during the handler.
         try:
             response = await handle()
@@ -106,14 +109,16 @@ class DatabaseGuard:
             if is_admitted:
                 await self._cover_error(call, error)
             raise
-        # Read the identity anew if a recovery asks for it, or if the call may have changed it.
+        # Read the identity anew if the call may have changed it, or if a recovery asks for it. A
+        # recovery does so by calling `DescribeClocks` with its header.
         asks_identity = call.name == "DescribeClocks" and RECOVERY_HEADER in call.headers()
         if asks_identity or call.name in _CHANGE_HISTORY:
             await detector.refresh()
         is_change = not call.name.startswith(_NO_NEW_POSITION)
         cover = partial(detector.cover_change, mark) if is_change else detector.cover_read
         trailers = {}
-        if is_admitted and await _is_trusted(call, cover()) and detector.position is not None:
+        is_covered = is_admitted and await _is_trusted(call, cover())
+        if is_covered and detector.position is not None:
             trailers[POSITION_HEADER] = str(detector.position)
         call.set_trailers(trailers | {IDENTITY_HEADER: detector.identity})
         return response
@@ -136,8 +141,10 @@ class DatabaseGuard:
                             response.database_position = str(self._detector.position)
                             response.cluster_identity = self._detector.identity
                     else:
+                        # Raises if the database is outdated, unless the call is a recovery's.
                         await _is_trusted(call, self._detector.cover_read())
                         if isinstance(response, WatchSegmentsResponse):
+                            # In this message, the identity's field is named `history`.
                             response.history = self._detector.identity
                     yield response
             except AquiferError as error:
@@ -154,6 +161,7 @@ class DatabaseGuard:
         """
         headers = call.headers()
         await self._detector.require_identity(headers.get(IDENTITY_HEADER, ""))
+        # A process that is too old for the cluster level may not take up work in the cluster.
         if self._levels and call.name in _TAKE_UP_WORK and not call.is_viewer:
             supported = level_of_caller(headers.get("user-agent", ""))
             if supported is not None:
@@ -161,6 +169,7 @@ class DatabaseGuard:
         seen = DatabasePosition.parse(headers.get(POSITION_HEADER, ""))
         # A viewer may change nothing, so its position must not mark the database as outdated.
         if seen is not None and call.is_viewer:
+            # A read replica is still refused if the database lacks commits that it has seen.
             if call.name in _FOLLOWED_BY_REPLICAS:
                 await self._detector.require_position(seen)
             seen = None
@@ -170,8 +179,9 @@ class DatabaseGuard:
     async def _cover_error(self, call: GuardedCall, error: AquiferError) -> None:
         """Checks the database after a failed call.
 
-        An error such as NOT_FOUND describes the database's contents as a response does. If the call
-        itself may have marked the database as outdated, the detector reads that state at once.
+        An error such as NOT_FOUND tells the caller about the database's contents, so it must not
+        come from an outdated database either. If the call itself may have marked the database as
+        outdated, the detector reads that state at once.
         """
         if call.name in _MAY_MARK_OUTDATED:
             await self._detector.refresh()

@@ -53,7 +53,8 @@ class GroupLagServicer(GroupLagServiceServicer):
             for entry in summary.largest
         ]
         # With very long group ids, not all lags fit one message. The rest count as `other_lag`.
-        listed, other_lag = next(pages(lags)), summary.other_lag
+        listed = next(pages(lags))  # The first page is what fits.
+        other_lag = summary.other_lag
         if left_out := lags[len(listed) :]:
             other_lag = (other_lag or 0) + sum(entry.lag for entry in left_out)
         return pb.SummarizeGroupLagResponse(largest=listed, other_lag=other_lag)

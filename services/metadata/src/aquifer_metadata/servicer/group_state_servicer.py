@@ -91,8 +91,8 @@ class GroupStateServicer(GroupStateServiceServicer):
     ) -> pb.WriteShareStateResponse:
         """Stores a share group's state in one partition.
 
-        The first write under a claim may hold the group's first position, so it waits until no
-        rebuild would undo it.
+        `is_first` marks a leader's first write since its `ClaimShareState`. That write may hold the
+        group's first offset in the partition, so it waits until no rebuild would undo it.
         """
         state = share_state_from_pb(request.state)
         await self._store.write_share(request.group_id, state, request.token, request.sequence)

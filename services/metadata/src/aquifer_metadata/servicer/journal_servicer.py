@@ -98,9 +98,11 @@ class JournalServicer(JournalServiceServicer):
     ) -> AsyncIterator[pb.ListCoordinatedLogsResponse]:
         """Streams the stored state of a shard's logs, in pages.
 
-        A positive `quiet_ms` replaces the requested keys: it selects logs that have producers, none
-        of which was stored in that time. Those logs are *brief*, as are all with `brief`: stubs
-        replace their large producer snapshots.
+        The logs are normally those in `keys`. If `quiet_ms` is positive, they are instead the logs
+        that have producers, but for which no producer state was stored in the last `quiet_ms`.
+
+        With `brief` or `quiet_ms`, the logs are sent in a *brief* form, in which stubs replace
+        large producer snapshots.
         """
         store, keys = self._store, set(keys_from_pb(request.keys))
         if request.quiet_ms > 0:
@@ -131,15 +133,13 @@ class JournalServicer(JournalServiceServicer):
         unpacker = CheckpointUnpacker()
         last, size_bytes = None, 0
         async for last in request_iterator:
-            CHECKPOINT.check(size_bytes := size_bytes + last.ByteSize())
+            size_bytes += last.ByteSize()
+            CHECKPOINT.check(size_bytes)
             log_messages += last.logs
             unpacker.chunks += map(chunk_from_pb, last.chunks)
             unpacker.add(last.packed)
-        logs, amended, chunks = (
-            unpacker.logs + logs_from_pb(log_messages),
-            unpacker.amended,
-            unpacker.chunks,
-        )
+        logs = unpacker.logs + logs_from_pb(log_messages)
+        amended, chunks = unpacker.amended, unpacker.chunks
         item_count = len(logs) + len(amended) + len(chunks)
         if last is None or last.items != item_count or not unpacker.is_complete:
             raise InvalidRequestError("the checkpoint is incomplete; send all its logs and chunks")

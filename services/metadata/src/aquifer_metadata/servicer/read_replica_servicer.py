@@ -110,16 +110,15 @@ def _ends_in(
 ) -> Iterator[pb.SourceEnd]:
     """Yields the log ends in a broker's report, for the wanted partitions that the broker leads.
 
-    `indexes` maps each wanted topic id and partition number to its index in the request. The report
-    with which a broker stops only repeats earlier values, so it yields nothing.
+    `indexes` maps each wanted topic id and partition number to its index in the request.
     """
-    report, cluster_topic_ids = (
-        KafkaBrokerReport.FromString(recent.report),
-        set(map(str, recent.topic_ids)),
-    )
+    report = KafkaBrokerReport.FromString(recent.report)
+    cluster_topic_ids = set(map(str, recent.topic_ids))
     if report.stopped:
-        return
-    for topic in (topic for topic in report.topics if topic.topic_id in cluster_topic_ids):
+        return  # The last report of a stopping broker only repeats earlier values.
+    for topic in report.topics:
+        if topic.topic_id not in cluster_topic_ids:
+            continue  # The topic is not wanted, or belongs to another cluster.
         for replica in topic.replicas:
             index = indexes.get((topic.topic_id, replica.partition))
             if index is not None and _has_leaders_end(replica):
@@ -137,8 +136,9 @@ def _has_leaders_end(replica: ReportedReplica) -> bool:
     The plugin reports the end 0 if it cannot read Kafka's gauge. So 0 is believed only if the log
     shows no sign of records.
     """
-    has_files = replica.led.active_offset or replica.led.local_only_bytes
-    return replica.HasField("led") and bool(replica.log_end_offset or not has_files)
+    shows_records = replica.led.active_offset or replica.led.local_only_bytes
+    is_end_measured = replica.log_end_offset != 0 or not shows_records
+    return replica.HasField("led") and is_end_measured
 
 
 class ReadReplicaServicer(ReadReplicaServiceServicer):

@@ -77,10 +77,11 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def _check_name_unless_stored(self, tip: TopicIdPartition) -> None:
         """Checks the topic name, but accepts an overlong one if the partition is already recorded.
 
-        A partition is recorded if it has a segment or a deletion. Stored by 0.2.0: partitions with
-        longer names, which can still expire and be deleted.
+        Stored by 0.2.0: partitions with longer names, which must still be able to expire and be
+        deleted.
         """
         if len(tip.topic) > bounds.TOPIC_NAME.most:
+            # The partition is recorded if it has any segment, or a deletion.
             async for _ in self._manager.list_remote_log_segments(tip):
                 return
             async for deletion in self._manager.list_partition_deletions():
@@ -104,8 +105,9 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         await self._manager.add_remote_log_segment_metadata(
             segment, leader_epoch=_leader_epoch(request)
         )
-        # A leader drops the epochs of the records below its log start. So a first epoch that begins
-        # inside the segment reveals that start.
+        # `segment_leader_epochs` maps each epoch to its first offset. A leader cuts its epochs off
+        # at its log start. So if the first epoch begins after the segment's start, that offset is
+        # the log start, and the segment's first records are already deleted.
         log_start = min(request.metadata.segment_leader_epochs.values())
         if log_start > segment.start_offset and self.on_partly_deleted:
             await self.on_partly_deleted(segment, log_start)
@@ -311,8 +313,9 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> pb.UpdateEarliestLogOffsetResponse:
         """Records a partition's log start.
 
-        With `replaces`, the new start may be lower, while the recorded start is that offset of an
-        abandoned lineage.
+        The recorded start normally only rises. But it may come from a lineage that an election has
+        given up. The leader then sends that start as `replaces`, and the new start may be lower,
+        provided that the recorded start still equals `replaces`.
         """
         tip = await self._owned(request.topic_id_partition, write=True)
         await self._check_name_unless_stored(tip)

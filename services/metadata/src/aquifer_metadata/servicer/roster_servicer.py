@@ -83,13 +83,9 @@ class RosterServicer(RosterServiceServicer):
         unreachable_addresses = sorted(
             {callee.address for caller in callers for callee in caller.unreachable}
         )
-        resolved_addresses = dict(
-            zip(
-                unreachable_addresses,
-                await asyncio.gather(*map(resolved, unreachable_addresses)),
-                strict=True,
-            )
-        )
+        # A caller may use a host name, so resolve it to find the replica at that address.
+        resolutions = await asyncio.gather(*map(resolved, unreachable_addresses))
+        resolved_addresses = dict(zip(unreachable_addresses, resolutions, strict=True))
         findings = list(down_findings(roster, replicas))
         findings += path_findings(roster, replicas, callers, resolved_addresses)
         findings += bottleneck_findings(replicas)

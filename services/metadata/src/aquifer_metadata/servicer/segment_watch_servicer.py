@@ -39,20 +39,24 @@ class SegmentWatchServicer(SegmentWatchServiceServicer):
         Each request adds or removes partitions, and gets at least one response, which may be empty.
         """
         async with self._watches.open() as watch:
-            # One request is read ahead, and none while a response waits, so a caller that does not
-            # read cannot pile up work.
-            next_request, had_request = _next_request(requests, watch), False
+            # The task `next_request` reads one request ahead. No further request is read until the
+            # responses have been sent, so a caller that does not read them cannot pile up work.
+            next_request = _next_request(requests, watch)
+            had_request = False
             try:
                 while True:
                     await watch.wait()  # The arrival of a request also ends this wait.
-                    updates, has_new_request = [], next_request.done()
+                    updates: list[segment_watch.PartitionUpdate] = []
+                    has_new_request = next_request.done()
                     if has_new_request:
-                        if (request := next_request.result()) is None:
+                        request = next_request.result()
+                        if request is None:  # The caller has ended its stream.
                             if had_request:
                                 return
                             raise InvalidRequestError("the call has no request")
                         updates = await self._apply(request, watch)
-                        next_request, had_request = _next_request(requests, watch), True
+                        next_request = _next_request(requests, watch)
+                        had_request = True
                     updates += await watch.read()
                     if updates or has_new_request:
                         for response in _responses(updates, watch):
@@ -70,6 +74,7 @@ class SegmentWatchServicer(SegmentWatchServiceServicer):
         Returns an update with an error for each partition that could not be added.
         """
         added = [partition.id for topic in request.added for partition in topic.partitions]
+        # `request.added` lists topics. `max` makes topics without partitions count toward the limit.
         WATCH_REQUEST.check(max(len(added), len(request.added)) + len(request.removed))
         for watch_id in request.removed:
             watch.remove(watch_id)
@@ -80,6 +85,7 @@ class SegmentWatchServicer(SegmentWatchServiceServicer):
             try:
                 await self._add(topic, watch)
             except (InvalidRequestError, PreconditionError) as error:
+                # The topic's partitions that were added before the error stay watched.
                 refused += [
                     segment_watch.PartitionUpdate(partition.id, error=error.message)
                     for partition in topic.partitions

@@ -49,6 +49,7 @@ class TransactionServicer(TransactionServiceServicer):
             pb.GetTransactionResponse(transaction=transaction_to_pb(state) if state else None)
             for state in await self._log.get_all(ids)
         )
+        # The first page has the responses that fit one message. The others nest in the first one.
         first, *further = next(pages(responses))
         first.further.extend(further)
         return first
@@ -56,9 +57,11 @@ class TransactionServicer(TransactionServiceServicer):
     async def PutTransaction(
         self, request: pb.PutTransactionRequest, context: object
     ) -> pb.PutTransactionResponse:
-        """Stores a transaction's state, and says whether the loss of the database could undo the write.
+        """Stores a transaction's state, and returns its version and whether the write is exposed.
 
-        Only for a prepared state is that checked anew.
+        A write is *exposed* if the loss of the database's machine could undo it. For PREPARE_COMMIT
+        and PREPARE_ABORT, which decide the transaction, PostgreSQL's standbys are checked anew. For
+        other phases, the last poll of the standbys is enough.
         """
         state = transaction_from_pb(request.transaction)
         stored = await self._log.put(state)
@@ -103,5 +106,6 @@ class TransactionServicer(TransactionServiceServicer):
             after = (request.after.topic, request.after.partition)
             pending = [topic_partition for topic_partition in pending if topic_partition > after]
         partitions = [TopicPartition(topic=topic, partition=index) for topic, index in pending]
+        # The first of the `pages` is what fits one message.
         page = next(pages(partitions[: request.page_size])) if request.page_size > 0 else partitions
         return pb.ListPendingOffsetsResponse(partitions=page, has_more=len(page) < len(partitions))

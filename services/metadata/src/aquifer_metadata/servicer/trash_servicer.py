@@ -158,8 +158,8 @@ class TrashServicer(TrashServiceServicer):
         """Records a request to restore or to erase a topic's deleted data, and returns the record.
 
         Only the fields that a caller may choose are copied from the request. An erasure raises the
-        kept starts that it names. A restore is recorded with the cluster's id, and with what is
-        kept of each of the topic's partitions at this moment.
+        kept starts that it names. A restore is recorded with the cluster's id, and with each
+        partition's present `KeptRecords`, which say which deleted offsets can still be restored.
         """
         given = request.request
         check_topic_name(given.topic)
@@ -167,9 +167,10 @@ class TrashServicer(TrashServiceServicer):
         now_ms = self._clock.now_ms()
         to_record = pb.TrashRequest(topic=given.topic, topic_id=str(topic_id), requested_ms=now_ms)
         if given.HasField("erasure"):
-            if {convert.tip_from_pb(entry.partition).topic_id for entry in given.kept_starts} - {
-                topic_id
-            }:
+            named_ids = {
+                convert.tip_from_pb(entry.partition).topic_id for entry in given.kept_starts
+            }
+            if named_ids - {topic_id}:
                 raise InvalidRequestError("an erasure raises only the kept starts of its own topic")
             to_record.MergeFrom(
                 pb.TrashRequest(erasure=given.erasure, kept_starts=given.kept_starts)
@@ -178,7 +179,8 @@ class TrashServicer(TrashServiceServicer):
             check_topic_name(given.restore.name)
             for field in ("name", "reasons", "is_partial", "min_partitions"):
                 to_record.restore.MergeFrom(pb.Restore(**{field: getattr(given.restore, field)}))
-            to_record.restore.cluster_id = (await self._store.describe("", None, {})).cluster_id
+            cluster = await self._store.describe("", None, {})  # The empty name selects no topic.
+            to_record.restore.cluster_id = cluster.cluster_id
             async for page in self._kept_starts.kept_records(given.topic):
                 to_record.restore.starts.extend(
                     entry for entry in page if entry.partition.topic_id == to_record.topic_id

@@ -46,9 +46,14 @@ class AwaitedManifestWriter:
         require_identity: Callable[[], Awaitable[None]],
         is_store_down: Callable[[], bool],
     ) -> None:
-        """`require_identity` raises unless the store may be changed.
+        """Creates the writer and its loops.
 
-        A replica whose store is down gives its turns back.
+        Args:
+            metadata: The channel to the metadata service.
+            manifests: The cluster manifests in the bucket.
+            mirrors: The journal's mirrors in the bucket.
+            require_identity: Raises unless this service may change the store.
+            is_store_down: Whether the store is down for this replica, which then gives up its turns.
         """
         self._is_store_down = is_store_down
         self._metadata = MetadataServiceClient(metadata)
@@ -57,7 +62,9 @@ class AwaitedManifestWriter:
         self._require_identity = require_identity
         # By cluster id, the highest sequence number of a manifest that was seen in the bucket.
         self._sequences: dict[str, int] = {}
+        # False while the bucket must be listed to bring `_sequences` up to date.
         self._has_current_listing = False
+        # The cluster that has got a new manifest since the last pruning, if any.
         self._cluster_to_prune: str | None = None
         self._pruning = SupervisedLoop("pruning of manifests", self._prune, interval_s=_IDLE_S)
         self.loops: Final = (
@@ -76,7 +83,7 @@ class AwaitedManifestWriter:
         claim = self._metadata.claim_manifest_turn.within(_CLAIM_S)
         async with claim.open(stored_sequences=self._sequences) as responses:
             cluster_ids = [turn.cluster_id async for turn in responses]
-        for cluster_id in cluster_ids:
+        for cluster_id in cluster_ids:  # There is one if this writer has got the turn, else none.
             end = pb.EndManifestTurnRequest(cluster_id=cluster_id)
             try:
                 end.sequence = await self._write(cluster_id)
@@ -118,10 +125,9 @@ class AwaitedManifestWriter:
         # this process has not seen. The next turn must then list them again.
         self._has_current_listing = False
         async with _deadline(_PUT_S + len(exported.data) / _PUT_BYTES_PER_S):
-            self._has_current_listing = await self._manifests.create(
-                cluster_id, sequence, exported.data
-            )
-        if not self._has_current_listing:
+            is_created = await self._manifests.create(cluster_id, sequence, exported.data)
+            self._has_current_listing = is_created
+        if not is_created:
             return 0
         self._note(cluster_id, sequence)
         self._cluster_to_prune = cluster_id
@@ -131,8 +137,8 @@ class AwaitedManifestWriter:
     async def _prune(self) -> None:
         """Deletes a cluster's surplus manifests, a short while after one was written.
 
-        It also lists the manifests at startup, which lets the metadata service notice a database
-        that is older than they are.
+        It also lists the manifests at startup. Each claim of a turn then sends their sequence
+        numbers, from which the metadata service notices if its database is older than the bucket.
         """
         if not self._has_current_listing:
             await self._list()

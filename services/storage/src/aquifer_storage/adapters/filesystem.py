@@ -200,10 +200,11 @@ class FilesystemObjectStore:
                 else:
                     path.hardlink_to(temporary)
             except FileExistsError:
+                # The existing file's writer may not have synced its directory entry yet.
                 _sync_names(path, self._root)
                 return False
             except FileNotFoundError:
-                if not exists(temporary):
+                if not exists(temporary):  # The upload was aborted.
                     raise
                 continue  # a concurrent deletion removed the directory
             _sync_names(path, self._root)
@@ -262,6 +263,7 @@ class FilesystemObjectStore:
 
         It walks the deepest directory that can hold all of them, and skips the temporary files.
         """
+        # A key's parts that are too long for a file name are split on disk, and joined again below.
         folder = (self._root / split_key(prefix)).parent if "/" in prefix else self._root
         objects = []
         for directory, subdirectories, files in os.walk(folder, onerror=_fail_listing):

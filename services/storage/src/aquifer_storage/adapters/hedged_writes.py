@@ -59,15 +59,16 @@ class HedgedWrites:
 
     async def create(self, key: str, data: bytes) -> Written:
         """Writes an object unless it exists, and sends the write a second time if it seems stalled."""
-        attempts: list[Transfer] = []
+        attempts: list[Transfer] = []  # The original write comes first, and then its hedge.
 
         async def write(timer: ResponseTimer) -> Written:
+            # With `MAY_ARRIVE_LATE`, a cancelled request stops without awaiting its response.
             with timer, MAY_ARRIVE_LATE.set(True):
                 async with self._transfers.run(len(data), None) as transfer:
                     attempts.append(transfer)
                     return await self._objects.create(key, data)
 
-        # Each size class is twice as large as the one before.
+        # Class 0 has the writes below 512 KiB, class 1 those below 1 MiB, class 2 those below 2 MiB.
         hedger = self._hedgers[(len(data) // _SMALLEST_CLASS_BYTES).bit_length()]
         return await hedger.run(
             write, may_hedge=lambda: self._transfers.may_have_stalled(attempts[0])

@@ -73,13 +73,15 @@ class HttpObjectStore[C: BlockingClient](ABC):
         self._client = client
         self._clock = clock or SystemClock()
         self._retry_timeout_s = retry_timeout_s
+        # One adaptive concurrency limit for each kind of operation.
         self._limits = RequestLimits(
             name, max_requests=connections, stall_timeout_s=retry_timeout_s, clock=self._clock
         )
         self._connections = asyncio.Semaphore(connections)
+        # A streaming read takes this semaphore as well as `_connections`.
         self._read_connections = asyncio.Semaphore(max(1, connections * 3 // 4))
         self._threads = WorkerThreads(connections, name)
-        self.speed = StoreSpeed(connections)
+        self.speed = StoreSpeed(connections)  # The store's measured latency and throughput.
         self._hedger = Hedger(self.speed.latency_s, hedge_ratio)
         self.totals = RequestTotals(name)
 
@@ -241,16 +243,17 @@ class HttpObjectStore[C: BlockingClient](ABC):
     async def _open(
         self, key: str, position: int, size_bytes: int, attempt: int, timer: ResponseTimer
     ) -> _OpenResponse:
-        """Sends a GET, and returns its unread body with the resources that the caller must close.
+        """Sends a GET, and returns its unread body with an `ExitStack` that the caller must close.
 
-        Those resources hold the connection. The permit is released as soon as the response starts,
-        since the reader sets the pace from then on.
+        Closing that stack releases the connection and ends the request's record. The permit is
+        released as soon as the response starts, since the reader sets the pace from then on.
         """
 
         def send(client: C) -> BaseHTTPResponse:
             with timer:
                 body = client.open(key, position, size_bytes)
-            # The release is registered in the thread, because a cancelled caller never gets `body`.
+            # Register the release on the stack `resources` below while still in the worker thread,
+            # because a cancelled caller never gets `body`.
             resources.callback(release, body)
             return body
 

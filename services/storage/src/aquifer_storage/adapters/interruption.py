@@ -44,20 +44,22 @@ class Interruption:
             if self._may_arrive_late and (connection := self._connection) is not None:
                 discard_unsent(connection)
                 with suppress(OSError):
-                    # A TLS socket's own `shutdown` would let the thread go on in plaintext.
+                    # Call the base class's method. `SSLSocket.shutdown` drops the TLS layer, and
+                    # the sending thread could then go on in plaintext.
                     socket.socket.shutdown(connection, socket.SHUT_RDWR)
 
     def before_sending(self, connection: socket.socket) -> None:
         """Stops the request if the call is cancelled. Call it before each piece of a request.
 
-        A request's first piece, its HTTP head, is sent even after a cancellation, unless the write
-        may arrive late.
+        After a cancellation, a request that has begun always stops. A request that has not begun
+        stops only if the write may arrive late; otherwise its first piece, the HTTP head, is sent.
 
         Raises:
             ConnectionAbortedError: The request must stop, and its connection must be closed.
         """
         with self._lock:
-            if self._is_cancelled and (self._may_arrive_late or connection is self._connection):
+            has_begun = connection is self._connection
+            if self._is_cancelled and (self._may_arrive_late or has_begun):
                 discard_unsent(connection)
                 raise ConnectionAbortedError("the request was cancelled")
             self._connection = connection

@@ -147,8 +147,10 @@ class S3RemoteStorageManager(PluggedRemoteStorageManager):
     def _open_store(self, properties: Properties) -> ObjectStore:
         credentials_file = properties.text("s3.credentials.file", "") or None
         provider = properties.text("s3.credentials.provider", "static")
-        # A default of None makes the keys required, which they are if nothing else provides them.
-        keys_default = None if credentials_file is None and provider == "static" else ""
+        are_keys_required = credentials_file is None and provider == "static"
+        keys_default = (
+            None if are_keys_required else ""
+        )  # A property without a default must be set.
         return S3ObjectStore(
             S3Options(
                 endpoint=properties.text("s3.endpoint"),
@@ -192,10 +194,12 @@ def _options(properties: Properties) -> StorageOptions:
         single_put_max_bytes=properties.positive(
             "single.put.max.bytes", default.single_put_max_bytes
         ),
-        # An unset property gives None, so the default of 1 is never used.
-        parallel_parts=properties.positive("parallel.parts", 1)
-        if properties.text("parallel.parts", "")
-        else None,
+        # `positive` needs a default, but is called only if the property is set.
+        parallel_parts=(
+            properties.positive("parallel.parts", 1)
+            if properties.text("parallel.parts", "")
+            else None
+        ),
         upload_budget_bytes=properties.positive("upload.budget.bytes", default.upload_budget_bytes),
         chunk_cache_bytes=properties.positive("chunk.cache.bytes", default.chunk_cache_bytes),
         read_ahead_bytes=properties.positive("read.ahead.bytes", default.read_ahead_bytes),

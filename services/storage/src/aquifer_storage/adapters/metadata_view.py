@@ -42,9 +42,13 @@ class GrpcMetadataView:
     """Implements `domain.maintenance.metadata_view.MetadataView`."""
 
     def __init__(self, channel: Channel, gather_s: Callable[[], float] = lambda: 0) -> None:
-        """`gather_s` returns how long a call of `disposal` waits for others to share its request."""
+        """Creates the client.
+
+        Concurrent calls of `disposal` share one request. `gather_s` returns how long a call waits
+        for others to join it.
+        """
         self._metadata = MetadataServiceClient(channel)
-        asking = asyncio.Lock()
+        asking = asyncio.Lock()  # Only one request for disposals is in flight at a time.
         self._disposals = RequestBatcher(
             self._ask_disposals,
             most_together=_MAX_DISPOSALS,
@@ -94,12 +98,13 @@ class GrpcMetadataView:
         The files of coordinated topics have a namespace of their own.
         """
         response = await self._metadata.sample_segments(with_coordinated=True)
+        names_by_namespace = (
+            (response.cluster_id, response.wal_files),
+            (wal_namespace(response.cluster_id), response.coordinated_wal_files),
+        )
         return [
             WalAddress(namespace, WalFileId.parse(name))
-            for namespace, names in (
-                (response.cluster_id, response.wal_files),
-                (wal_namespace(response.cluster_id), response.coordinated_wal_files),
-            )
+            for namespace, names in names_by_namespace
             for name in names
         ]
 
@@ -169,15 +174,16 @@ class GrpcMetadataView:
         That is so if any of its offsets is neither in a live segment nor below the log start.
         `last` is the segment's last batch, or None if its data cannot be read.
 
-        Without `last`, the segment's end is unknown, and a merged or compacted segment can reach
-        beyond all that a rebuild has found. So the result is True until the log start has passed
-        the segment's start. After that, the segment is assumed to span every later offset of the
-        partition.
+        Without `last`, the segment's end is unknown. A merged or compacted segment can even reach
+        beyond all offsets that a rebuild has found. So the result is True until the log start has
+        passed the segment's start. After that, the segment is assumed to reach the end of the live
+        segments, so the result is True only if those leave a hole.
         """
         partition = convert.tip_to_pb(segment_id.topic_id_partition)
         try:
             listing = self._metadata.list_remote_log_segments.within(_LISTING_DEADLINE_S)
             pages = listing.send(log_pb.ListRemoteLogSegmentsRequest(topic_id_partition=partition))
+            # The offsets of the live segments, except those that may have other records.
             covered = [
                 range(segment.start_offset, segment.end_offset + 1)
                 async for page in pages
@@ -190,9 +196,10 @@ class GrpcMetadataView:
             return False  # the partition's deletion has finished
         if last is None and start_offset >= log_start:
             return True
-        covered.append(range(log_start))
+        covered.append(range(log_start))  # Offsets below the log start are deleted anyway.
         end_offset = last.offset + 1 if last else max(offsets.stop for offsets in covered)
-        return bool(without([range(start_offset, end_offset)], covered))
+        uncovered = without([range(start_offset, end_offset)], covered)
+        return bool(uncovered)
 
 
 def _may_differ(
@@ -200,10 +207,16 @@ def _may_differ(
 ) -> bool:
     """Returns whether a live segment may have other records than an unknown one at the same offsets.
 
-    A rebuild can assign offsets again, and raises the leader epochs by `EPOCH_GAP`. So the records
-    may differ if the live segment has such an epoch at the unknown segment's last offset, and the
-    unknown segment's `last` batch has another epoch. Without `last`, the unknown segment's
-    `start_offset` is checked, and its epoch counts as different.
+    After a rebuild, new records can get offsets that lost records had. A rebuild also raises the
+    leader epochs by `EPOCH_GAP`, so only records with an epoch that high can be such new ones.
+
+    The two segments are compared at one offset. The records may differ if the live segment's epoch
+    there is from after a rebuild, and is not known to equal the unknown segment's.
+
+    Args:
+        segment: The live segment.
+        start_offset: The unknown segment's first offset, which is compared if `last` is None.
+        last: The unknown segment's last batch, whose offset is compared; None if it is unreadable.
     """
     offset = last.offset if last else start_offset
     epochs = (

@@ -49,7 +49,7 @@ class OpenWrites:
         is overdue at once.
         """
         has_timed_out = self._longest_recent_wait_s() > patience_s
-        is_stalled = any(
+        is_stalled = any(  # Without an open write, there is no stall.
             has_timed_out
             or self._now_s() - started_s > patience_s + size_bytes / _SLOWEST_BYTES_PER_S
             for started_s, size_bytes in self._open.values()

@@ -92,7 +92,8 @@ class RequestRecord:
     def __enter__(self) -> Self:
         self._start_s = time.perf_counter()
         if not self._totals.requests[self._operation]:
-            # With an operation's first request, its error counters are created at zero.
+            # With an operation's first request, its error counters are created at zero. A metrics
+            # query can then see the first error as an increase.
             operation = self._attributes(semconv.OPERATION, self._operation)
             for outcome in _ERROR_OUTCOMES:
                 _REQUESTS.add(0, {**operation, semconv.OUTCOME.key: outcome})

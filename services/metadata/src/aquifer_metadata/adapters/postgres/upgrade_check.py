@@ -35,12 +35,13 @@ _FEATURES: Final = text(
 async def check_may_migrate(database: Database, current: str) -> None:
     """Raises `PreconditionError` if a process that is older than the previous release is running.
 
-    `current` is the revision of the database's schema. If that is older than the previous
-    release's, any running process is too old. The check changes nothing.
+    `current` is the revision of the database's schema. If the schema is older than the previous
+    release's, any running process is too old. Otherwise only the brokers' levels are checked. The
+    check changes nothing.
     """
     if current >= previous_release.SCHEMA:
         running = await _unsupported_broker(database)
-    elif await database.scalar(_LISTENER):
+    elif await database.scalar(_LISTENER):  # A metadata service keeps a LISTEN session open.
         running = "a metadata service"
     else:
         running = await _renewing_process(database, current)
@@ -73,10 +74,13 @@ async def _renewing_process(database: Database, current: str) -> str | None:
     query = text(f"{_LEASES} UNION ALL {_KAFKA_REPORTS}" if has_reports else _LEASES)
     # Each row is a process's name with the time of its lease or report, so a renewal is a new row.
     initial_heartbeats = set(map(tuple, await database.rows(query)))
-    for _ in range(round(_WATCH_S / _POLL_S) if initial_heartbeats else 0):
+    if not initial_heartbeats:
+        return None
+    for _ in range(round(_WATCH_S / _POLL_S)):
         await asyncio.sleep(_POLL_S)
-        if not (heartbeats := set(map(tuple, await database.rows(query)))):
-            break
+        heartbeats = set(map(tuple, await database.rows(query)))
+        if not heartbeats:
+            break  # All leases and reports have run out.
         if renewed := heartbeats - initial_heartbeats:
             name, _ = min(renewed)
             return str(name)

@@ -57,8 +57,9 @@ def broker_problem(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> str:
         for broker in brokers
         if broker.alive or broker.broker_id in replicas
     }
-    if lacking := [
-        lacking_id for lacking_id, offered in features.items() if CONVERSION_FEATURE not in offered
-    ]:
+    lacking = [
+        broker_id for broker_id, offered in features.items() if CONVERSION_FEATURE not in offered
+    ]
+    if lacking:
         return f"brokers {lacking} cannot convert topics; set remote.log.storage.enable=true"
     return ""

@@ -58,16 +58,16 @@ def pending(now: ConversionStatus) -> list[PendingStep]:
 
 def finding(now: ConversionStatus) -> Finding | None:
     """Returns a finding if the conversion is stuck, and None while it makes progress."""
-    name, stuck = now.topic.name, [waiting for waiting in pending(now) if waiting.is_stuck]
+    name = now.topic.name
+    stuck = [waiting for waiting in pending(now) if waiting.is_stuck]
     if not stuck:
         return None
     where = "" if stuck[0].partition is None else f" in partition {stuck[0].partition}"
     remedy = f"see `aquifer why {shell_arguments(name)}`"
-    # Cancelling deletes the remote segments of a compacted topic, so for such a topic it is
-    # suggested only if the brokers' disks have every whole log.
-    if not is_converting_compacted(now.topic.configs) or all(
-        map(now.has_whole_log, now.topic.partitions)
-    ):
+    # Cancelling deletes the remote segments of a compacted topic. That is safe only if the brokers'
+    # disks have the whole log of every partition.
+    is_compacted = is_converting_compacted(now.topic.configs)
+    if not is_compacted or all(map(now.has_whole_log, now.topic.partitions)):
         remedy += (
             ", or cancel it with `aquifer topics alter "
             f"{shell_arguments(name, options='--unset diskless.enable --unset diskless.mode')}`"
@@ -119,8 +119,10 @@ def _pending_in_partition(now: ConversionStatus, partition: PartitionInfo) -> Pe
         if partition.leader == NO_LEADER:
             text = "it has no leader"
     elif report.waits_for:
+        # The wait counts from when the leader's tiered offset last moved.
         reason, for_ms = report.waits_for, max(0, now.now_ms - report.changed_ms)
         text = f"offsets {report.tiered_offset}-{report.target_offset - 1} are not tiered yet"
+        # The first three causes extend this text, and the last three replace it.
         if report.waits_for is Wait.REPLICAS:
             text += ", and too few in-sync replicas have them"
         elif report.waits_for is Wait.TRANSACTIONS:

@@ -51,12 +51,14 @@ def next_phase(now: ConversionStatus) -> Conversion | None:
     # The phases that refuse transactions, DRAINING and SEALED, are those that hold producers up.
     if is_late and conversion.refuses_transactions:
         return _after_failed_attempt(now, Phase.WAITING)
-    if not now.has_coordinator or broker_problem(now.topic, now.brokers) or not _is_phase_done(now):
+    is_cluster_ready = now.has_coordinator and not broker_problem(now.topic, now.brokers)
+    if not is_cluster_ready or not _is_phase_done(now):
         return conversion
     if phase is Phase.SEALED:
         return None
     if phase is Phase.TIERING and is_late:
-        # Tiering the records that arrived meanwhile would take about as long again.
+        # The records that arrived during this slow phase would take about as long to tier, and
+        # would keep the topic sealed beyond the time limit. So TIERING begins again.
         return _after_failed_attempt(now, Phase.TIERING)
     phases = list(Phase)  # The enum lists the phases in the order of an attempt.
     return replace(conversion, phase=phases[phases.index(phase) + 1], since_ms=now.now_ms)
@@ -68,6 +70,7 @@ def _is_phase_done(now: ConversionStatus) -> bool:
         return now.elapsed_ms >= retry_delay_ms(now.conversion)
     if now.conversion.phase is Phase.DRAINING:
         return not now.transactions and now.elapsed_ms >= _MIN_DRAIN_MS
+    # TIERING and SEALED end when every leader has reported that it waits for nothing.
     reports = map(now.report_of, now.topic.partitions)
     return all(report is not None and not report.waits_for for report in reports)
 

@@ -73,7 +73,8 @@ class ConversionStatus:
     def has_whole_log(self, partition: PartitionInfo) -> bool:
         """Returns whether the partition's log is known to be on disk from its start.
 
-        The present leader must have reported so, in any phase, and no leader may have denied it.
+        That is so if the partition's last report says so, and comes from the present leader. The
+        report may be from any phase. It says so only if no earlier leader has reported otherwise.
         """
         report = self.reports.get(partition.partition)
         return (

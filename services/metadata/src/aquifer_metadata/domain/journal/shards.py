@@ -16,9 +16,14 @@ _MAX_SHARDS_IN_RESERVE: Final = 4
 def wanted_shards(partitions: int, coordinators: int, loads: Collection[float]) -> int:
     """Returns the number of shards that the journal should have.
 
-    Partitions never move between shards, so a large cluster gets shards in reserve, before it has
-    the coordinators for them. Each coordinator gets a shard once a shard is busy or there are
-    `SHARDING_COORDINATORS` coordinators. The number never falls, and is at most `MAX_SHARDS`.
+    The result is the largest of three numbers, but at most `MAX_SHARDS`:
+
+    - The existing shards, since their number never falls.
+    - One shard for every `_PARTITIONS_PER_SHARD` partitions, up to `_MAX_SHARDS_IN_RESERVE`.
+      Partitions never move between shards, so a large cluster gets these shards in reserve, before
+      it has the coordinators for them.
+    - One shard for each coordinator, once a shard is busy or the cluster has
+      `SHARDING_COORDINATORS` coordinators.
 
     Args:
         partitions: The number of partitions.
@@ -28,7 +33,8 @@ def wanted_shards(partitions: int, coordinators: int, loads: Collection[float]) 
     in_reserve = min(ceil(partitions / _PARTITIONS_PER_SHARD), _MAX_SHARDS_IN_RESERVE)
     is_busy = any(load >= BUSY_LOAD for load in loads)
     for_coordinators = coordinators if is_busy or coordinators >= SHARDING_COORDINATORS else 1
-    return min(max(1, len(loads), in_reserve, for_coordinators), MAX_SHARDS)
+    existing = len(loads)
+    return min(max(1, existing, in_reserve, for_coordinators), MAX_SHARDS)
 
 
 def placed(

@@ -56,9 +56,12 @@ class AccessScope:
     ) -> tuple[set[Acl], set[Acl]]:
         """Returns the ACLs to add and the ACLs to remove, and records what is withheld.
 
-        A topic ACL that also covers other topics is replaced by a literal ACL for each copied topic
-        that it covers. An ACL that clients of promoted topics may need is not removed, because
-        their access is often revoked at the source to keep them away from there.
+        A source ACL that would affect other topics is withheld. If it is a topic ACL, each copied
+        topic that it covers gets a literal ACL instead. Any other kind has no substitute, and is
+        recorded in `missing`.
+
+        An ACL that the source has dropped stays if clients of promoted topics may need it.
+        Operators often revoke such clients' access at the source only to keep them off the source.
 
         Args:
             wanted: The source's ACLs.
@@ -103,8 +106,11 @@ class AccessScope:
             if wanted.get(key) == present.get(key):
                 continue
             name = key.user or key.client_id  # A default quota has neither.
-            may_affect_others = self.promoted or (self._others and not name and key not in own)
-            if may_affect_others and not (self._copies_shared and key not in own):
+            is_new = key not in own
+            is_new_default = is_new and not name
+            may_affect_others = bool(self.promoted) or (is_new_default and bool(self._others))
+            is_wanted_anyway = is_new and self._copies_shared
+            if may_affect_others and not is_wanted_anyway:
                 self.withheld.add(f"quota of {name}" if name else "default quota")
             else:
                 changes[key] = wanted.get(key)
@@ -121,7 +127,8 @@ class AccessScope:
             return False
         if entry.resource_type == ResourceType.CLUSTER or _is_wildcard(entry):
             return bool(self._others)
-        # A named resource, such as a group, may be in use by the clients of promoted topics.
+        # The clients of promoted topics may use a named resource, such as a group. A DENY could
+        # lock them out, while an ALLOW takes nothing from them.
         return bool(self.promoted) and entry.permission_type == Permission.DENY
 
     def _serves_promoted(self, entry: Acl) -> bool:

@@ -37,8 +37,8 @@ def created(
 ) -> tuple[PartitionInfo, ...]:
     """Returns a topic's new partitions, each with a home.
 
-    Each goes to the broker that is home to the fewest of the topic's partitions, and among those to
-    the fewest of all topics.
+    Each partition goes to the broker with the fewest partitions of this topic. A tie goes to the
+    broker with the fewest partitions of all topics.
 
     Args:
         numbers: The numbers of the new partitions.
@@ -51,9 +51,8 @@ def created(
     """
     candidate_ids = candidates(brokers)
     live = (broker for broker in brokers if broker.alive)
-    if lacking := [
-        broker.broker_id for broker in live if COORDINATED_FEATURE not in broker.features
-    ]:
+    lacking = [broker.broker_id for broker in live if COORDINATED_FEATURE not in broker.features]
+    if lacking:
         remedy = f"brokers {lacking} do not support it; set remote.log.storage.enable=true"
         raise refusal(DISKLESS_MODE, "coordinator", remedy)
     if not candidate_ids:
@@ -103,17 +102,20 @@ class Rehoming:
     def balance(self, topics: Iterable[list[int]]) -> Iterator[None]:
         """Evens out the homes in place, and yields after each small step.
 
-        Each list holds the home of every partition of one topic. It first evens out each topic, and
-        then the brokers' totals. If no broker can be a home, all homes become `NO_LEADER`.
+        Each list holds the home of every partition of one topic. The yields let the caller pause
+        during a long run. If no broker can be a home, all homes become `NO_LEADER`.
         """
-        brokers = dict.fromkeys(self._able or [NO_LEADER])
+        brokers = dict.fromkeys(self._able or [NO_LEADER])  # An ordered set.
+        # Broker id -> its partitions of all topics. Each `_TopicHomes` keeps this up to date.
         total = Counter(dict.fromkeys(brokers, 0))
         all_topics = []
         for homes in topics:
             all_topics.append(_TopicHomes(homes, total))
             yield
+        # First even out each topic on its own.
         for one_topic in all_topics:
             yield from one_topic.even_out(brokers)
+        # Then even out the totals, by moving partitions from the fullest broker to the emptiest.
         round_robin = cycle(all_topics)
         while True:
             source = max(brokers, key=total.__getitem__)
@@ -193,12 +195,13 @@ def _with_home(
     at least one.
     """
     replicas = partition.replicas if home == NO_LEADER else (home,)
+    has_new_leader = is_new_process or home != partition.leader
     after = PartitionInfo(
         partition=partition.partition,
         replicas=replicas,
         isr=replicas,
         leader=home,
-        leader_epoch=partition.leader_epoch + (is_new_process or home != partition.leader),
+        leader_epoch=partition.leader_epoch + 1 if has_new_leader else partition.leader_epoch,
         partition_epoch=partition.partition_epoch,
         offline_replicas=offline,
         shard=partition.shard,
@@ -248,6 +251,7 @@ class _TopicHomes:
             self.move(source, min(brokers, key=fullness))
             yield
         yield
+        # If no broker has more than one of the topic's partitions, the topic is already even.
         while max(self.counts.values(), default=0) > 1:
             source, target = max(brokers, key=fullness), min(brokers, key=fullness)
             if self.counts[source] - self.counts[target] <= 1:

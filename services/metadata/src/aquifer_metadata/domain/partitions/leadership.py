@@ -67,11 +67,12 @@ def created(
     other replica is alive.
     """
     live_replicas = _among(replicas, live)
+    leader_candidates = _without(live_replicas, withdrawn) or live_replicas
     return PartitionInfo(
         partition=number,
         replicas=replicas,
         isr=live_replicas or replicas,
-        leader=(_without(live_replicas, withdrawn) or live_replicas or (NO_LEADER,))[0],
+        leader=leader_candidates[0] if leader_candidates else NO_LEADER,
     )
 
 
@@ -103,9 +104,10 @@ def registered(
 def succeeded(partition: PartitionInfo, former: BrokerInfo, broker: BrokerInfo) -> PartitionInfo:
     """Updates `directories` when a broker's new process (`broker`) follows its `former` one.
 
-    Call it before `registered`. The new process may have lost sight of a log whose directory was
-    never reported. If that log may hold committed records, the replica gets the entry
-    `UNKNOWN_DIRECTORY`, so that the broker does not replace the log with an empty one.
+    Call it before `registered`. A replica without an entry in `directories` may start with an
+    empty log. That is unsafe if the new process lacks one of the former log directories, because
+    the replica's log may be in that directory. So if the log may hold committed records, the
+    replica gets the entry `UNKNOWN_DIRECTORY`. An entry that it already has stays.
     """
     broker_id = broker.broker_id
     if not ClusterLevel.known(broker.level).reports_directories:
@@ -118,11 +120,8 @@ def succeeded(partition: PartitionInfo, former: BrokerInfo, broker: BrokerInfo) 
         and broker_id in partition.offline_replicas
     )
     has_had_leader = partition.leader_epoch > 0 or partition.leader != NO_LEADER
-    if (
-        (has_lost_dir or was_offline)
-        and has_had_leader
-        and broker_id in partition.possibly_complete
-    ):
+    may_lack_log = has_lost_dir or was_offline
+    if may_lack_log and has_had_leader and broker_id in partition.possibly_complete:
         return replace(
             partition, directories={broker_id: UNKNOWN_DIRECTORY, **partition.directories}
         )
@@ -156,18 +155,20 @@ def reported(
     if report.is_missing and broker_id not in partition.directories:
         return partition  # The replica has been released since the report.
     after = _with_log_location(_marked_online(partition, {broker_id}), broker_id, report, known_end)
-    is_from_leader = (partition.leader, partition.partition_epoch) == (
-        broker_id,
-        report.partition_epoch,
+    is_from_leader = (
+        partition.leader == broker_id and partition.partition_epoch == report.partition_epoch
     )
     if report.is_flushed and is_from_leader:
+        # The leader's log is on disk, so the missing replicas may start empty.
         after = _released(after, after.missing_replicas)
     if report.offline or report.is_missing:
+        # The replica has no usable log, so it goes offline and loses its roles.
         offline = _among(after.replicas, {*after.offline_replicas, broker_id})
         after = _withdrawn(
             replace(after, offline_replicas=offline), {broker_id}, live, intact=False
         )
     elif report.log_end is not None and partition.leader == NO_LEADER:
+        # The election compares the reported log ends.
         after = replace(after, log_ends={**after.log_ends, broker_id: report.log_end})
     elif report.resume_offset is not None and partition.leader == broker_id:
         # The recovering leader has said where its log resumes, so it may take writes.
@@ -272,6 +273,7 @@ def with_isr(partition: PartitionInfo, change: IsrChange, live: Mapping[int, int
     for added in _without(members, partition.isr):
         if added not in _available(partition, live):
             raise ConcurrentUpdateError(f"broker {added} is not alive, or its replica is offline")
+        # `change.broker_epochs` has the broker epoch with which each follower has fetched, if known.
         if change.broker_epochs.get(added, live[added]) != live[added]:
             raise ConcurrentUpdateError(f"broker {added} has registered again since it fetched")
     after = replace(
@@ -305,9 +307,10 @@ def reassignment_cancelled(partition: PartitionInfo, live: Collection[int]) -> P
     if not original:
         return partition
     possibly_complete_new_replicas = _without(partition.possibly_complete, original)
-    if possibly_complete_new_replicas and not _among(
+    available_in_sync_originals = _among(
         _available(partition, live), _among(original, partition.isr)
-    ):
+    )
+    if possibly_complete_new_replicas and not available_in_sync_originals:
         raise InvalidRequestError(
             f"cancelling could lose records: wait until one of the original replicas {list(original)} is in sync",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
@@ -320,9 +323,11 @@ def _withdrawn(
 ) -> PartitionInfo:
     """Returns the partition with these brokers removed from its leadership, ISR and log ends.
 
-    The ISR stays as it is in two cases: the partition has only one replica, or the brokers are
-    `intact` (they have lost no record) and no other ISR member is live. An only replica that is not
-    intact becomes `leader_recovering`.
+    `intact` says that the brokers have lost no record. Intact brokers stay in the ISR if no other
+    member is live, so that they can lead again when they return.
+
+    The only replica of a partition always stays in the ISR. If it is not intact, the partition
+    becomes `leader_recovering`.
     """
     isr = _without(partition.isr, broker_ids)
     is_only_replica = len(partition.replicas) == 1
@@ -404,10 +409,13 @@ def _elect_if_leaderless(
     if in_sync := _among(available, partition.isr):
         with_leader = replace(_with_isr_members(partition, in_sync), leader=in_sync[0])
         return _finish_reassignment(with_leader, live)
-    if not available or (partition.isr and not unclean):
+    awaits_isr_member = bool(partition.isr) and not unclean
+    if not available or awaits_isr_member:
         return partition
     if not unclean and _needs_missing_log(partition):
         return partition
+    # A clean election also waits for the log ends of unavailable replicas that may have the best
+    # log. A missing replica has no log end to report. An only replica needs no comparison.
     contenders = () if unclean else _without(_possibly_best(partition), partition.missing_replicas)
     must_report = {*available, *contenders}
     if len(partition.replicas) > 1 and not must_report <= partition.log_ends.keys():
@@ -416,10 +424,11 @@ def _elect_if_leaderless(
 
 
 def _needs_missing_log(partition: PartitionInfo) -> bool:
-    """Returns whether a missing log may have committed records that no reported log is known to have.
+    """Returns whether a missing log may be the only one with some committed records.
 
-    Only the members of `last_known_isr` count. `missing_replicas` maps each missing replica to the
-    offset that the partition is known to have reached.
+    `missing_replicas` maps each missing replica to the offset that the partition is known to have
+    reached. The missing log is needed if every reported log ends below that offset. On both sides,
+    only the members of `last_known_isr` count.
     """
     members, missing = partition.last_known_isr, partition.missing_replicas
     ends = (partition.log_ends[replica].offset for replica in _among(members, partition.log_ends))
@@ -443,9 +452,14 @@ def _possibly_best(partition: PartitionInfo) -> tuple[int, ...]:
 def _led_by_best_log(partition: PartitionInfo, available: tuple[int, ...]) -> PartitionInfo:
     """Makes the available replica with the best log the recovering leader and the only ISR member.
 
-    The best log reaches the offsets that are known to be committed, then has the highest leader
-    epoch, and then is the longest. A log's epoch is that of its last record, or a later one in
-    which it was in sync. If no replica has reported its log end, the first available one leads.
+    Logs are compared by three criteria, in this order:
+
+    1. The log reaches the offset up to which records are known to be committed.
+    2. It has the highest leader epoch. That is the epoch of its last record, or a later epoch in
+       which the replica was in sync.
+    3. It is the longest.
+
+    If no replica has reported its log end, the first available replica leads.
     """
     ends = {
         replica: partition.log_ends[replica] for replica in _among(available, partition.log_ends)
@@ -475,16 +489,15 @@ def _led_by_best_log(partition: PartitionInfo, available: tuple[int, ...]) -> Pa
 def _finish_reassignment(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo:
     """Ends an ongoing reassignment once the added replicas are in sync and no redundancy would be lost.
 
-    The target must have as many in-sync replicas as the original set has, or be wholly in sync, and
-    it must have at least one. Otherwise the partition is returned unchanged.
+    No redundancy is lost if the target has as many in-sync replicas as the original set, or if the
+    whole target is in sync. At least one target replica must be in sync. Until these conditions
+    hold and the partition has a leader, the partition is returned unchanged.
     """
     target = partition.target_replicas
-    if (
-        not target
-        or partition.leader == NO_LEADER
-        or _without(partition.adding_replicas, partition.isr)
-    ):
+    if not target or partition.leader == NO_LEADER:
         return partition
+    if _without(partition.adding_replicas, partition.isr):
+        return partition  # An added replica is not in sync yet.
     required = min(len(target), len(_among(partition.original_replicas, partition.isr)))
     if len(_among(target, partition.isr)) < max(required, 1):
         return partition
@@ -517,15 +530,16 @@ def _with_next_epochs(before: PartitionInfo, after: PartitionInfo) -> PartitionI
     Any change raises the partition epoch, except one of `directories` alone. A change of the leader
     also raises the leader epoch, and discards the reported log ends.
     """
-    # A leader of the previous release reports neither its directory nor the flush that releases
-    # missing replicas. So they are released at once under a leader without a directory.
+    # A leader without an entry in `directories` runs the previous version of Aquifer. It never
+    # reports the flush for which missing replicas wait, so they may start empty at once.
     if after.missing_replicas and after.leader not in (NO_LEADER, *after.directories):
         after = _released(after, after.missing_replicas)
     if after == before:
         return before
-    if after.directories != before.directories and before == replace(
-        after, directories=before.directories
-    ):
+    have_only_directories_changed = after.directories != before.directories and (
+        before == replace(after, directories=before.directories)
+    )
+    if have_only_directories_changed:
         return after  # A new partition epoch would fail the leader's pending ISR change.
     if after.leader != before.leader:
         after = replace(after, leader_epoch=after.leader_epoch + 1, log_ends={})

@@ -69,7 +69,7 @@ def spread(
     """Returns the replicas of `count` new partitions, by partition number.
 
     The brokers form a ring in which racks alternate. Leaders are assigned round-robin along the
-    ring, and the followers shift with each round. Each follower goes to a rack that has the fewest
+    ring, and the followers shift with each pass. Each follower goes to a rack that has the fewest
     of the partition's replicas.
 
     Args:
@@ -88,10 +88,13 @@ def spread(
     with_disk = [broker for broker in brokers if not broker.is_stateless]
     not_drained = [broker for broker in with_disk if broker.broker_id not in drained]
     preferred = [broker for broker in not_drained if not broker.is_held_back]
-    large_enough_sets = (
-        choice for choice in (preferred, not_drained) if 0 < replication_factor <= len(choice)
-    )
-    ring = rack_alternated(next(large_enough_sets, with_disk))
+    if 0 < replication_factor <= len(preferred):
+        chosen = preferred
+    elif 0 < replication_factor <= len(not_drained):
+        chosen = not_drained
+    else:
+        chosen = with_disk
+    ring = rack_alternated(chosen)
     if not 0 < replication_factor <= len(ring):
         problem = (
             f"replication factor {replication_factor} is not possible with {len(ring)} live brokers"
@@ -104,6 +107,7 @@ def spread(
         raise InvalidRequestError(problem, reason=ErrorReason.INVALID_REPLICATION_FACTOR)
     size = len(ring)
     choose = fixed_replicas if fixed_followers else shifted_replicas
+    # `start + partition` is the leader's position, and `// size` counts the passes over the ring.
     return {
         partition: choose(ring, start + partition, (start + partition) // size, replication_factor)
         for partition in range(first_partition, first_partition + count)

@@ -22,11 +22,15 @@ class Routing:
     """Adjusts the partition changes of one transaction, given the brokers before and after it."""
 
     def __init__(self, before: Collection[BrokerInfo], after: Collection[BrokerInfo]) -> None:
+        # The brokers that serve replicated partitions after the change.
         self._serving = {broker.broker_id for broker in serving(after, coordinated=False)}
+        # The brokers that have withdrawn and are not among those.
         self._withdrawn = {
             broker.broker_id for broker in after if broker.is_withdrawn
         } - self._serving
+        # For replicated partitions: each zone's serving brokers before and after the change.
         self._zones = _zones(before, after, coordinated=False)
+        # For coordinated partitions: only the zones whose serving brokers have changed.
         self._changed_zones = [
             ZoneChange(old, new)
             for old, new in _zones(before, after, coordinated=True)
@@ -80,9 +84,8 @@ def _zones(
     """
     before, after = (serving(brokers, coordinated=coordinated) for brokers in (before, after))
     zones: set[_Zone] = set()
-    for listener in {
-        endpoint.listener for broker in (*before, *after) for endpoint in broker.endpoints
-    }:
+    listeners = {endpoint.listener for broker in (*before, *after) for endpoint in broker.endpoints}
+    for listener in listeners:
         old, new = by_zone(before, listener), by_zone(after, listener)
         zones.update((old.get(key, ()), new.get(key, ())) for key in old.keys() | new.keys())
     return zones

@@ -32,9 +32,13 @@ def served_range(
 ) -> SourceRange:
     """Returns the tiered offsets that a read replica may serve.
 
-    The range ends in the newest tiered epoch that the leader has kept, before any later epoch
-    begins. Tiered records beyond that point were given up in an election. If a later epoch cuts the
-    range short, the result names it as `next_epoch`, which is otherwise -1.
+    The bucket can hold records that the leader truncated after an election, and those must not be
+    served. So the loop looks for the newest tiered epoch that is still in the leader's log. The
+    range ends after that epoch's last tiered offset, or where a later epoch begins if that is
+    lower. The result then names the later epoch as `next_epoch`, which is otherwise -1.
+
+    For example, epoch 3 is tiered up to offset 99, but the leader's epoch 4 begins at 80. The range
+    then ends at 80, and `next_epoch` is 4.
 
     Args:
         tiered: The tiered epochs, newest first.
@@ -52,22 +56,26 @@ def served_range(
             (offset, number) for number, offset in leader_epochs.items() if number > epoch
         ]
         is_missing_from_lineage = later_starts and is_lineage and epoch not in leader_epochs
-        # An epoch within the lineage's span was truncated. The leader reports no epochs before that
-        # of its newest tiered segment, so once that epoch is skipped, an older one may have been
-        # truncated too.
+        # An epoch that is missing between two of the leader's epochs was truncated. An epoch below
+        # all of them is normally valid, because the leader reports only the epochs from that of
+        # its newest tiered segment on. But if the loop has skipped that epoch as deleted, the older
+        # epoch may have been truncated too.
         if is_missing_from_lineage and (has_skipped_deleted_epoch or epoch > min(leader_epochs)):
             continue
         end, next_epoch = entry.highest_offset + 1, -1
-        if later_starts and min(later_starts)[0] < end:
-            end, next_epoch = min(later_starts)
+        later_offset, later_epoch = min(later_starts, default=(end, -1))
+        if later_offset < end:
+            end, next_epoch = later_offset, later_epoch
         if entry.first_offset is None:  # No segment of this epoch remains.
-            if not any(end - 1 in gap.offsets for gap in gaps):
+            is_lost = any(end - 1 in gap.offsets for gap in gaps)
+            if not is_lost:
                 if is_lineage and start_offset < end:
                     # Kafka deletes remote segments when tiering is turned off, and may copy their
                     # records again. If the records have expired instead, Kafka's next report raises
                     # the log start.
                     has_skipped_deleted_epoch = True
                     continue
+                # The epoch's records have expired, and so have all records before them.
                 start_offset = max(start_offset, end)
         elif entry.first_offset >= end:
             continue  # A later epoch has replaced all remaining records of this one.
@@ -75,10 +83,11 @@ def served_range(
             end, next_epoch = start_offset, -1
         timestamp_ms = -1 if entry.max_timestamp_ms is None else entry.max_timestamp_ms
         return SourceRange(start_offset, end, epoch, next_epoch, timestamp_ms)
-    # Nothing is tiered, or the leader has truncated all of it.
-    end, next_epoch = min(
+    # Nothing is tiered, or the leader has truncated all of it, so the range is empty. The leader's
+    # first epoch is named as the cause of a truncation only if it begins at or below the log start.
+    first_epoch_start, first_epoch = min(
         ((offset, epoch) for epoch, offset in leader_epochs.items()), default=(start_offset, -1)
     )
-    if not tiered or end > start_offset:
+    if not tiered or first_epoch_start > start_offset:
         return SourceRange(start_offset, start_offset)
-    return SourceRange(start_offset, start_offset, next_epoch=next_epoch)
+    return SourceRange(start_offset, start_offset, next_epoch=first_epoch)

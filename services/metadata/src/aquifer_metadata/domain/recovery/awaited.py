@@ -111,6 +111,8 @@ class AwaitedManifests:
         self._protection = protection
         self._level = level
         self._clock = clock
+        # Whether the cluster has a storage service that writes manifests. While it has none, the
+        # database is not asked again before the monotonic time `_writer_check_due_s`.
         self._has_writer = False
         self._writer_check_due_s = 0.0
         self._ticket_requests: RequestBatcher[None, Ticket | None] = RequestBatcher(
@@ -122,8 +124,9 @@ class AwaitedManifests:
         )
 
     async def is_exposed(self, *, is_exact: bool = True) -> bool:
-        """Returns whether the commits so far are exposed.
+        """Returns whether the commits so far are exposed, so that a request must await a manifest.
 
+        They are exposed if the database is not protected and the cluster has a writer of manifests.
         If `is_exact` is false, the answer relies on the last poll of PostgreSQL's standbys.
         """
         if not self._level_supports_waiting:
@@ -165,6 +168,7 @@ class AwaitedManifests:
         with self._demand.changes() as changes:
             if (ticket := await self._ticket_requests.answer(None)) is None:
                 return
+            # `overdue_s` is how long earlier requests have already waited without any manifest.
             deadline_s -= 0 if is_patient else ticket.overdue_s
             stored_sequence = ticket.stored_sequence
             while (left_s := deadline_s - self._clock.monotonic_s()) > 0:
@@ -198,7 +202,7 @@ class AwaitedManifests:
         until_s = self._clock.monotonic_s() + _TURN_WAIT_S
         with self._demand.changes() as changes:
             while (cluster_id := await self._demand.claim()) is None:
-                self._has_writer = True
+                self._has_writer = True  # The caller is a writer, although it has no turn yet.
                 if (left_s := until_s - self._clock.monotonic_s()) <= 0:
                     return None
                 await changes.wait(left_s)

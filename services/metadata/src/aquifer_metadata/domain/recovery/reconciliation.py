@@ -127,8 +127,10 @@ class TopicEvidence:
     def shows_tiering(self) -> bool:
         """Whether the topic has remote segments that show that it is tiered.
 
-        Segments show nothing if they may be left over from disabling tiering. Stored by 0.4.0:
-        manifests that do not record that.
+        Segments do not show that if the restored configs say that tiering was switched off, because
+        the segments may then only be awaiting their deletion.
+
+        Stored by 0.4.0: manifests that do not record that segments are left over in this way.
         """
         configs = self.restored.configs if self.restored else {}
         was_switched_off = is_true(configs, "remote.log.delete.on.disable")
@@ -162,6 +164,7 @@ class TopicEvidence:
         """
         restored_partition = self.restored.partition(remote.partition) if self.restored else None
         holders = self.local.get(remote.partition, {})
+        # A leader-based log (`diskless`) has only placeholders, and so none of the records.
         logs_with_start = {
             broker_id: log
             for broker_id, log in holders.items()
@@ -171,7 +174,8 @@ class TopicEvidence:
             restored_partition is not None
             and remote.partition not in self.strays
             and logs_with_start.keys() >= set(restored_partition.replicas)
-            # Only closed segments are copied, so the active one of such a log begins after them.
+            # Only closed segments are copied. So if a log has all the copied records, its active
+            # segment begins at or after their end.
             and any(
                 log.leader_epoch >= remote.leader_epoch
                 and log.active_base_offset >= remote.end_offset
@@ -210,8 +214,10 @@ def select_topics(
     ids_with_regular_logs = {candidate.topic_id for candidate in by_id.values() if candidate.local}
     by_name: dict[str, list[TopicEvidence]] = defaultdict(list)
     for candidate in by_id.values():
-        candidate.local |= candidate.strays
-        # If a topic that is not restored has announced a leader, that is an Apache Kafka broker.
+        candidate.local |= candidate.strays  # The needed strays take the place of regular logs.
+        # A topic without a local log or a journal is foreign in two cases: its segments are
+        # unproven, or a leader has announced itself. Unless the topic is restored, that leader can
+        # only be an Apache Kafka broker.
         foreign = not (candidate.local or candidate.journal) and (
             candidate.topic_id in unproven
             or any(part.has_leader for part in candidate.remote.values())
@@ -267,10 +273,11 @@ def _strays(reports: Sequence[LogReport]) -> list[tuple[int, LocalLog]]:
 
 
 def _consider_stray(topic: TopicEvidence, broker_id: int, log: LocalLog) -> None:
-    """Adds a stray log to the topic's `strays` if the partition needs it.
+    """Adds a stray log to the topic's `strays` if the partition should continue from it.
 
-    The stray must have records, no regular log of the partition may have any, and no later leader
-    may have copied segments. A coordinated topic needs no strays.
+    That is so if the stray has records, all regular logs of the partition are empty, and the remote
+    segments are not from a later leader epoch than the stray. A coordinated topic needs no strays,
+    because its records are not on brokers' disks.
     """
     if topic.is_coordinated:
         return
@@ -293,10 +300,10 @@ def _precedence(topic: TopicEvidence, in_use: Collection[KafkaUuid]) -> tuple[in
     restored). Deleting a topic removes its local logs at once and its remote segments later, so an
     id with logs ranks above one that has only segments.
 
-    A broker that was down keeps the log of a deleted topic, so several ids can have logs. An id
-    that is neither restored nor known to be deleted was created after the manifest, unless its
-    deletion is so old that metadata has forgotten it. So that id wins unless its logs are older by
-    more than `_CLOCK_TOLERANCE_MS`.
+    Several ids can have logs, because a broker that was down keeps the log of a deleted topic. An
+    id that is not restored was most likely created after the manifest, and should then win. So
+    `_CLOCK_TOLERANCE_MS` is added to the time of its last write. The id still loses if its logs are
+    much older, as when it was deleted so long ago that metadata has forgotten the deletion.
 
     Args:
         topic: The evidence of the id.
@@ -307,9 +314,10 @@ def _precedence(topic: TopicEvidence, in_use: Collection[KafkaUuid]) -> tuple[in
     copied_ms = max((remote.copied_ms for remote in topic.remote.values()), default=0)
     journaled_ms = max([copied_ms, *(journal.written_ms for journal in topic.journal.values())])
     if topic.journal and not is_restored:
+        # The id is a coordinated topic that is newer than the manifest. Its journal counts as logs.
         return _RANK_HAS_LOGS, max(written_ms, journaled_ms) + _CLOCK_TOLERANCE_MS, copied_ms, False
     if topic.journal:
-        copied_ms = journaled_ms
+        copied_ms = journaled_ms  # For a restored topic, a write to the journal counts as a copy.
     if topic.topic_id in in_use or (is_restored and topic.local):
         return (
             _RANK_HAS_LOGS,
@@ -339,6 +347,7 @@ def recovered_topics(topics: Sequence[TopicEvidence], brokers: Sequence[int]) ->
         highest_partition = max(
             [len(restored_partitions) - 1, *topic.local, *topic.remote, *topic.journal]
         )
+        # The replication factor is the restored one, or else the most holders of any partition.
         factor = (
             len(restored_partitions[0].replicas)
             if restored_partitions
@@ -374,11 +383,13 @@ def _partition(
     restored = topic.restored.partition(number) if topic.restored else None
     holders = topic.local.get(number, {})
     restored_replicas = restored.replicas if restored else ()
+    # All `brokers`, with the restored replicas first.
     brokers_by_preference = [
         broker_id
         for broker_id in dict.fromkeys([*restored_replicas, *brokers])
         if broker_id in brokers
     ]
+    # The holders are replicas in any case. The first other brokers fill the places that are left.
     vacancies = max(0, (len(restored_replicas) or default_factor) - len(holders))
     members = {
         *holders,
@@ -409,22 +420,26 @@ def recovered_configs(topic: TopicEvidence) -> dict[str, str]:
     """
     configs = dict(topic.restored.configs) if topic.restored else {}
     if topic.has_needless_copies:
+        # A conversion began after the manifest, but the disks have all that it copied. So the
+        # topic stays classic.
         configs.pop(_TIERED, None)
     elif topic.has_missed_conversion:
-        # Mark the topic as converting. In no other state does this compacted topic read its remote
-        # segments, which may be the only copy of some records.
+        # The remote segments may be the only copy of some records. A compacted topic reads remote
+        # segments only during a conversion, so mark the topic as converting.
         configs |= {DISKLESS_ENABLE: "true", _TIERED: "true", CONVERSION: str(Conversion())}
     elif topic.shows_tiering:
         configs[_TIERED] = "true"
     if topic.journal:
-        configs.pop(LINKED, None)  # Only a promotion gives a linked topic its logs.
+        # A linked topic enters the journal only through its promotion, which ends the link.
+        configs.pop(LINKED, None)
     if topic.is_coordinated:
         configs = requested_configs(configs)
         configs |= {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator", _TIERED: "true"}
-    elif any(log.diskless for log in topic.logs):
+    elif any(log.diskless for log in topic.logs):  # The logs show a leader-based topic.
         configs[_TIERED] = "true"
         configs |= implied_configs(configs, before={DISKLESS_ENABLE: "true"})
     if not topic.restored and (topic.journal or not topic.local):
-        # Only the bucket has this topic, and older segments do not even name their cluster, so nothing may expire.
+        # Only the bucket has this topic, so its retention is unknown. It may even be another
+        # cluster's, since older segments do not name their cluster. So nothing may expire.
         configs |= _KEEP_FOREVER
     return configs | {EXPIRATION_PAUSED: "true"}

@@ -33,6 +33,7 @@ def revised(kept: TrashedTopic, found: TopicEvidence) -> TrashedTopic:
     # Partitions that the trash does not know begin as empty mappings.
     saved = [*kept.partitions, *[dict[str, Any]()] * (highest_partition + 1 - len(kept.partitions))]
     partitions = [_partition(entry, found, number) for number, entry in enumerate(saved)]
+    # A later copy or leader epoch shows that the topic was restored and tiered after this record.
     was_tiered_after_deletion = any(
         remote.copied_ms > kept.deleted_ms
         or remote.leader_epoch > saved[number].get("leader_epoch", -1)
@@ -41,7 +42,8 @@ def revised(kept: TrashedTopic, found: TopicEvidence) -> TrashedTopic:
     if not (
         was_tiered_after_deletion or found.journal or is_true(kept.configs, REMOTE_STORAGE_ENABLE)
     ):
-        # The topic had given up these segments, by disabling tiering or cancelling a conversion.
+        # Nothing shows that the topic is tiered. So it had given up any segments that were found,
+        # by disabling tiering or cancelling a conversion, and they must not affect its configs.
         found = replace(found, remote={})
     as_saved = TopicInfo(
         topic_id=found.topic_id, name=found.name, configs=dict(kept.configs), partitions=()

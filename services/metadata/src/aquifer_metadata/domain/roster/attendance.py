@@ -81,6 +81,7 @@ class Attendance:
         """
         stored = self._roster.processes.get(process_id)
         if stored is None:
+            # Raises if the new process would exceed the limit on the roster's size.
             REPORTING_PROCESSES.check(
                 len({process_id, *self._unstored_reports, *self._roster.processes})
             )
@@ -120,8 +121,8 @@ class Attendance:
     async def _exchange(self) -> None:
         """Stores the waiting reports, and reads the whole roster back.
 
-        If the previous exchange was more than `_LATE_MS` ago, the time of listening starts anew,
-        because reports may have been missed.
+        If the previous exchange was more than `_LATE_MS` ago, reports may have been missed in
+        between. `_listening_since_s` is then reset, so that no process counts as silent for a while.
         """
         sent, now_s = dict(self._unstored_reports), self._clock.monotonic_s()
         reports = {
@@ -140,14 +141,15 @@ class Attendance:
     def _overdue(self) -> list[int]:
         """Returns the ids of the processes that have not reported for `SILENT_MS`.
 
-        No process is blamed for a fault of this service or its database. So the list is empty until
-        this process has listened for `SILENT_MS`, and has only metadata replicas while one of them
-        may be failing over.
+        Reports also go missing when this service or its database fails, and no other process should
+        be blamed for that. So the list is empty until exchanges have had no gap for `SILENT_MS`.
+        While a metadata replica may have just failed, only metadata replicas are listed.
         """
         if 1000 * (self._last_exchange_s - self._listening_since_s) < SILENT_MS:
             return []
         replicas = {key: process.replica for key, process in self._roster.processes.items()}
-        # A metadata replica that fails takes the last reports with it, and their senders need time to find another.
+        # A metadata replica that fails loses the reports in its memory, and their senders need time
+        # to find another replica.
         is_failing_over = any(
             replica.service == "metadata" and _LATE_MS < replica.reported_ago_ms < _FAILED_OVER_MS
             for replica in replicas.values()

@@ -35,29 +35,28 @@ def bottleneck_findings(replicas: Sequence[Replica]) -> Iterator[Finding]:
     """Yields one finding for each stage that is saturated or slow."""
     running = [each for each in replicas if not each.is_gone and each.reported_ago_ms < SILENT_MS]
     not_busy = [each for each in running if each.load.busy < _BUSY]
+    # Each of these is a sentence that describes the slow waits, or empty if there are none.
     slow_uploads = _waits(not_busy, lambda load: load.store_wait_s, _SLOW_WAIT_S, "a WAL upload")
     slow_writes = _waits(
         not_busy, lambda load: load.metadata_wait_s, _SLOW_WAIT_S, "a write of a client"
     )
     slow_commits = _waits(not_busy, lambda load: load.database_wait_s, _SLOW_COMMIT_S, "a commit")
+    # Service -> the load from which it is a bottleneck. A lower load suffices if its callers wait.
     busy_thresholds = dict.fromkeys(_REMEDIES, _BUSY)
     if slow_uploads:
         busy_thresholds["storage"] = _STRAINED
     if slow_writes and not slow_commits:
         busy_thresholds["metadata"] = _STRAINED
-    # A busy metadata service is no bottleneck while writes do not queue. It fills its core with
-    # small batches long before they do, and absorbs more load by making the batches larger.
-    if 0 < max((each.load.metadata_wait_s for each in running), default=0) < _QUEUED_WRITE_S:
+    # A busy metadata service is no bottleneck while writes do not queue. Small batches fill its core
+    # long before writes queue, and the service absorbs more load by making the batches larger.
+    longest_write_wait_s = max((each.load.metadata_wait_s for each in running), default=0)
+    if 0 < longest_write_wait_s < _QUEUED_WRITE_S:
         del busy_thresholds["metadata"]
-    saturated_by_service = {
-        service: found
-        for service, threshold in busy_thresholds.items()
-        if (
-            found := [
-                each for each in running if each.service == service and each.load.busy >= threshold
-            ]
-        )
-    }
+    saturated_by_service: dict[str, list[Replica]] = {}
+    for service, threshold in busy_thresholds.items():
+        busy = [each for each in running if each.service == service and each.load.busy >= threshold]
+        if busy:
+            saturated_by_service[service] = busy
     for service, saturated in saturated_by_service.items():
         names = first_names([each.name for each in saturated])
         share = min(each.load.busy for each in saturated)
@@ -65,6 +64,7 @@ def bottleneck_findings(replicas: Sequence[Replica]) -> Iterator[Finding]:
             f"the bottleneck is the CPU of {names}, which had work for {share:.0%} of the last 15 s"
         )
         yield FindingCode.BOTTLENECK.found(service, cause, _REMEDIES[service])
+    # Waits that no saturated service explains are blamed on the stage behind that service.
     if slow_uploads and "storage" not in saturated_by_service:
         yield FindingCode.BOTTLENECK.found(
             "object store",

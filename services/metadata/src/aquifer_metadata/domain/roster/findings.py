@@ -29,7 +29,8 @@ def down_findings(roster: Roster, replicas: Sequence[Replica]) -> Iterator[Findi
     """Yields a finding for each replica of a service that is silent or does not serve.
 
     Brokers with a disk are skipped, because their leases show whether they run. Managers and
-    coordinators are skipped in a cluster without broker nodes, which does not need them.
+    coordinators are skipped in a cluster without broker nodes, which does not need them. A silent
+    stateless broker draws only a warning, and a silent replica with a successor draws nothing.
     """
     skipped_services = ("broker",) if roster.has_nodes else ("broker", "manager", "coordinator")
     for replica in replicas:
@@ -81,27 +82,20 @@ def path_findings(
     just_started = {
         replica.name for replica, age_ms in roster.processes.values() if age_ms < SILENT_MS
     }
-    # By the unreachable replica's name: each caller's error, and a serious consequence, if any.
-    causes, effects = defaultdict[str, dict[str, str]](dict), dict[str, str]()
+    # Name of an unreachable replica -> name of a caller -> that caller's error.
+    causes = defaultdict[str, dict[str, str]](dict)
+    # Name of an unreachable replica -> a clause that says why its finding is an error.
+    effects = dict[str, str]()
     for caller in callers:
-        unreachable_by_name = dict[str, Callee]()
-        for callee in caller.unreachable:
-            service, address, _ = callee
-            known = replica_at(replicas, service, address, resolved[address], caller.host)
-            if known is None:
-                unreachable_by_name[f"{service} at {address}"] = callee
-            elif not known.is_gone and known.name not in just_started:
-                unreachable_by_name[known.name] = callee
+        unreachable_by_name = _unreachable_from(caller, replicas, resolved, just_started)
         unreachable_counts = Counter(callee.service for callee in unreachable_by_name.values())
         for name, (service, address, cause) in unreachable_by_name.items():
             causes[name][caller.name] = cause
+            reaches_none = unreachable_counts[service] >= running_counts[service] > 0
             if service == "coordinator" and address in roster.owners:
                 effects[name] = ", which owns a shard"
             # The metadata service is left out, because a caller that reports has reached it.
-            elif (
-                service in ("storage", "manager")
-                and unreachable_counts[service] >= running_counts[service] > 0
-            ):
+            elif service in ("storage", "manager") and reaches_none:
                 effects.setdefault(name, f", and {caller.name} reaches no other")
     for name, by_caller in sorted(causes.items()):
         names = list(by_caller)
@@ -111,3 +105,25 @@ def path_findings(
             "check the network and the firewalls between them",
         )
         yield replace(finding, severity=Severity.ERROR) if name in effects else finding
+
+
+def _unreachable_from(
+    caller: Replica,
+    replicas: Sequence[Replica],
+    resolved: Mapping[str, Set[str]],
+    just_started: Set[str],
+) -> dict[str, Callee]:
+    """Returns the callees that `caller` cannot reach, by the name of the replica at each address.
+
+    An address that no known replica has is named by its service and the address. A replica that is
+    gone or has just started is left out, because the network is not to blame.
+    """
+    unreachable_by_name = dict[str, Callee]()
+    for callee in caller.unreachable:
+        service, address, _ = callee
+        known = replica_at(replicas, service, address, resolved[address], caller.host)
+        if known is None:
+            unreachable_by_name[f"{service} at {address}"] = callee
+        elif not known.is_gone and known.name not in just_started:
+            unreachable_by_name[known.name] = callee
+    return unreachable_by_name

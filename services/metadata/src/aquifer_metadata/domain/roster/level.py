@@ -90,7 +90,9 @@ class LevelKeeper:
         if 0 < stored_level < LATEST_LEVEL:
             processes += map(_registered, await self._store.brokers())
             if _lowest([*processes, *plugins.members()]) > stored_level:
-                await plugins.refresh()  # The level must not rise on an old reading.
+                # The level seems able to rise. Reading the plugins' reports is slow, so it is done
+                # only here, where an old reading must not decide.
+                await plugins.refresh()
             if (lowest := _lowest([*processes, *plugins.members()])) > stored_level:
                 self.level = await self._store.raise_level(lowest)
                 logger.info("cluster_level_changed", before=stored_level, level=self.level)
@@ -98,10 +100,9 @@ class LevelKeeper:
         # The lowest level is sorted last, so it wins in the dict.
         members = sorted([*processes, *plugins.members()], key=lambda member: -member.level)
         behind = {member.name: member for member in members if member.level < LATEST_LEVEL}
-        is_at_latest_level = self.level >= LATEST_LEVEL
-        return sorted(
-            member for member in behind.values() if not (is_at_latest_level and member.absence)
-        )
+        if self.level >= LATEST_LEVEL:
+            return sorted(member for member in behind.values() if not member.absence)
+        return sorted(behind.values())
 
 
 def level_findings(level: int, behind: Sequence[Member]) -> Iterator[Finding]:
@@ -110,13 +111,15 @@ def level_findings(level: int, behind: Sequence[Member]) -> Iterator[Finding]:
     Members that run below the cluster's `level` draw an error. The others that keep the level from
     rising draw a warning.
     """
-    if outdated := [member for member in behind if member.level < level and not member.absence]:
+    outdated = [member for member in behind if member.level < level and not member.absence]
+    if outdated:
         yield FindingCode.PROCESS_OUTDATED.found(
             "cluster level",
             f"the cluster is at level {level}, which is too new for {_names(outdated)}",
             _remedy(outdated),
         )
-    if holding := [member for member in behind if member.level <= level and member not in outdated]:
+    holding = [member for member in behind if member.level <= level and member not in outdated]
+    if holding:
         yield FindingCode.LEVEL_HELD_BACK.found(
             "cluster level",
             f"the cluster stays at level {level} of {LATEST_LEVEL:d} because of {_names(holding)}",

@@ -33,9 +33,8 @@ def replicas_of(processes: Iterable[Process]) -> list[Replica]:
     """
     processes_by_place = defaultdict(list)
     for process in processes:
-        processes_by_place[
-            process.replica.name, process.replica.host, process.replica.address
-        ].append(process)
+        place = process.replica.name, process.replica.host, process.replica.address
+        processes_by_place[place].append(process)
     oldest_first = sorted(
         map(_join_processes, processes_by_place.values()),
         key=lambda process: -process.started_ago_ms,
@@ -47,25 +46,27 @@ def replicas_of(processes: Iterable[Process]) -> list[Replica]:
 def _replaced_replicas(oldest_first: Sequence[Process]) -> set[Replica]:
     """Returns the replicas that are gone and have a successor.
 
-    From the oldest replica on, each fills at most one vacancy that `_may_replace` allows. It takes
-    the most alike vacancy, and among those the one that was vacated last.
+    The replicas take turns, from the oldest to the newest. At its turn, a replica fills at most one
+    vacancy that `_may_replace` allows. It prefers a vacancy with its own name, then with its host,
+    then in its zone. Among equally alike vacancies, it takes the one that was vacated last.
     """
     vacancies = [process for process in oldest_first if process.replica.is_gone]
     vacancies.sort(key=lambda process: process.replica.reported_ago_ms)
-    # A `vacancy` is an index into `vacancies`, so the lowest was vacated last. It opens at the turn
-    # of the oldest replica that may fill it, and stays open to all newer replicas.
+    # A `vacancy` is an index into `vacancies`, so the lowest was vacated last.
     opened_at_turn = defaultdict(list)
     for vacancy, old in enumerate(vacancies):
-        opened_at_turn[bisect_left(oldest_first, True, key=partial(_may_replace, old=old))].append(
-            vacancy
-        )
-    open_by_likeness, filled = defaultdict[_Likeness, list[int]](list), set[int]()
+        # If a replica may fill the vacancy, so may all newer ones. So bisection finds the first.
+        first_turn = bisect_left(oldest_first, True, key=partial(_may_replace, old=old))
+        opened_at_turn[first_turn].append(vacancy)
+    # Likeness -> a heap of the open vacancies that have this likeness.
+    open_by_likeness = defaultdict[_Likeness, list[int]](list)
+    filled = set[int]()
     for turn, new in enumerate(oldest_first):
         for vacancy in opened_at_turn[turn]:
             for likeness in _likenesses(vacancies[vacancy].replica):
                 heappush(open_by_likeness[likeness], vacancy)
-        for heap in map(open_by_likeness.get, _likenesses(new.replica)):
-            # A vacancy is in the heap of each of its likenesses, and may be filled through another.
+        for heap in map(open_by_likeness.get, _likenesses(new.replica)):  # Closest match first.
+            # A vacancy is in several heaps. Drop those that were filled through another heap.
             while heap and heap[0] in filled:
                 heappop(heap)
             if heap:
@@ -83,16 +84,18 @@ def _join_processes(processes: Sequence[Process]) -> Process:
     used. The replica is as old as its oldest process.
     """
     started_ago_ms = [process.started_ago_ms for process in processes]
+    newest_started_ago_ms = min(started_ago_ms)
     newest_first = sorted((run for run, _ in processes), key=lambda run: run.reported_ago_ms)
     current = [
         run
         for run in newest_first
-        if run.reported_ago_ms <= min(started_ago_ms) and not run.is_gone
+        if run.reported_ago_ms <= newest_started_ago_ms and not run.is_gone
     ]
     callees = tuple(sorted({callee for run in current for callee in run.unreachable}))
-    level = min(run.level for run in current or newest_first[:1])
+    deciding = current or newest_first[:1]
+    level = min(run.level for run in deciding)
     load = max((run.load for run in current), default=Load())
-    joined = (current or newest_first)[0]._replace(unreachable=callees, level=level, load=load)
+    joined = deciding[0]._replace(unreachable=callees, level=level, load=load)
     return Process(joined, max(started_ago_ms))
 
 

@@ -71,14 +71,15 @@ def change_parts(
     """
     part = _first_part(value)
     content_type = pb.ClusterSnapshot if value.is_snapshot else pb.ClusterDelta
-    size_bytes = 0
+    size_bytes = 0  # The size of the items in `part`.
     topics = _topics(value) if topics is None else topics
     for fields in _items(value, topics, part_bytes, piece_partitions):
         item = content_type(**fields)
         item_bytes = item.ByteSize()
         # A broker is never fragmented, because the authorizer must read it to redact it.
         needs_fragments = fragments and item_bytes > part_bytes and not item.brokers
-        if needs_fragments or (size_bytes and size_bytes + item_bytes > part_bytes):
+        is_part_full = size_bytes > 0 and size_bytes + item_bytes > part_bytes
+        if needs_fragments or is_part_full:
             part.continues = True
             yield part
             part, size_bytes = _next_part(value), 0

@@ -32,7 +32,8 @@ def fit_configs[Configs: (pb.AlterConfigsResponse, pb.DescribeConfigsResponse)](
         return response
     response.ClearField("configs")
     left_bytes = _KEPT_CONFIG_BYTES
-    for size_bytes, key in sorted((size_of(k) + size_of(v), k) for k, v in configs.items()):
+    smallest_first = sorted((size_of(key) + size_of(value), key) for key, value in configs.items())
+    for size_bytes, key in smallest_first:
         left_bytes -= size_bytes + _ENTRY_BYTES
         if left_bytes < 0:
             break
@@ -51,20 +52,21 @@ def fit_results[
 ](response: Results) -> Results:
     """Shrinks a response until it fits a message, and returns it. Every result keeps its outcome.
 
-    Each round cuts the error texts further. From the second round on, the results also lose the new
+    Each pass cuts the error texts further. From the second pass on, the results also lose the new
     state of their topic or partition.
     """
-    for earlier_rounds, error_bytes in enumerate(_ERROR_BYTES):
+    for pass_index, error_bytes in enumerate(_ERROR_BYTES):
         if response.ByteSize() <= MESSAGE_BYTES:
             break
+        drops_state = pass_index > 0
         for result in response.results:
             result.error_message = _cut(result.error_message, error_bytes)
             if isinstance(result, pb.TopicResult):
-                # Only an illegal name is longer.
+                # A legal topic name is never long enough to be cut.
                 result.name = _cut(result.name, _TOPIC_NAME_BYTES)
-                if earlier_rounds:
+                if drops_state:
                     result.ClearField("topic")
-            elif earlier_rounds:
+            elif drops_state:
                 result.ClearField("partition")
     return response
 

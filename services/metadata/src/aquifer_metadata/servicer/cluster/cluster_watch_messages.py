@@ -118,6 +118,7 @@ class ClusterWatchMessages:
         """
         slices = TimeSlices()
         visible_topics = change.hosted_topics if accepts_hidden else change.topics
+        # Each topic's encoding is cached between changes, and is parsed back into a message here.
         encoded_topics = await slices.map(self._topics.of, visible_topics)
         topics = await slices.map(pb.Topic.FromString, encoded_topics)
         topics += await slices.map(
@@ -131,6 +132,7 @@ class ClusterWatchMessages:
         parts = await slices.map(lambda message: message.SerializeToString(), messages)
         if accepts_hidden and change.trash is not None:
             rules = pb.TrashRules(**asdict(change.trash))
-            # Concatenated encodings are read as one message.
+            # Protobuf reads concatenated encodings as one message, so this adds the rules to the
+            # first part.
             parts[0] += pb.WatchClusterMetadataResponse(trash_rules=rules).SerializeToString()
         return parts

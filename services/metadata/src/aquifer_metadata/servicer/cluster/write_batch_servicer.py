@@ -54,6 +54,7 @@ class WriteBatchServicer(WriteBatchServiceServicer):
         try:
             for write in request.writes:
                 if not self._intake.has_time():
+                    # The intake serves its waiters in turns, by key. Each batch has its own key.
                     await self._intake.wait(id(request))
                 # The task starts eagerly, so that its work counts toward the intake's time slice.
                 writing = self._write(write, context, may_wait=request.may_wait)
@@ -65,8 +66,8 @@ class WriteBatchServicer(WriteBatchServiceServicer):
             raise
         outcomes = await asyncio.gather(*writes, return_exceptions=True)
         # An outage fails the call, so that the caller retries with another replica of this service,
-        # as it would for a single RPC. A late manifest is the exception, because no other replica
-        # would get it sooner.
+        # as it would for a single RPC. CHANGE_NOT_IN_BUCKET is the exception: the write waited for
+        # a cluster manifest, which no other replica would get sooner.
         for outcome in outcomes:
             if (
                 isinstance(outcome, UnavailableError)
@@ -93,8 +94,10 @@ class WriteBatchServicer(WriteBatchServiceServicer):
                 await self._groups.PutGroupState(write.put_group_state, context)
                 is_done = True
             case "write_share_state":
-                # The first write under a claim waits for a manifest.
-                if is_done := may_wait or not write.write_share_state.is_first:
+                # A leader's first write of a share state (`is_first`) waits for a manifest, so it
+                # runs only in a batch that may wait.
+                is_done = may_wait or not write.write_share_state.is_first
+                if is_done:
                     await self._groups.WriteShareState(write.write_share_state, context)
             case _:
                 return await self._write_transaction(write, context)

@@ -48,21 +48,25 @@ def promotion_state(
     The manager's blockers and review count only if its report is about this promotion.
     """
     wanted = {*promotion.topics, *promotion.reviewed_topics}
+    # A topic passes from copying to sealed to writable. It counts as promoted once it is sealed.
     not_writable = [topic for topic in status.topics if topic.name in wanted]
     copying = {topic.name for topic in not_writable if not topic.sealed}
     promoted = [topic for topic in status.promoted if topic.name in wanted - copying]
-    blockers: Sequence[str] = ()
     is_report_current = status.report.promotion_id == promotion.id
-    if len(promoted) < len(wanted) or not_writable:
-        blockers = status.report.blockers if is_report_current else ()
-        blockers = blockers or ["no manager has taken the promotion up; see `aquifer status`"]
+    is_unfinished = len(promoted) < len(wanted) or bool(not_writable)
+    blockers: Sequence[str]
+    if not is_unfinished:
+        blockers = ()
+    elif is_report_current and status.report.blockers:
+        blockers = status.report.blockers
+    else:
+        blockers = ["no manager has taken the promotion up; see `aquifer status`"]
+    has_review = is_report_current and status.report.HasField("review")
     return pb.PromoteLinkResponse(
         promoted=promoted,
         done=not blockers,
         blockers=blockers,
-        review=status.report.review
-        if is_report_current and status.report.HasField("review")
-        else None,
+        review=status.report.review if has_review else None,
         lag=sum(row.lag for row in status.report.topics if row.name in copying),
     )
 
@@ -107,6 +111,7 @@ def _source_findings(status: pb.ListLinksResponse) -> Iterator[Finding]:
                 "separate names with |, as in 'billing|audit'"
             ),
         )
+    # These topics may have a fence at the source, although no promotion of them is requested.
     if left_fenced := sorted(set(status.fenced) - set(status.requested)):
         unfence = unfence_command(name, needs_login=bool(status.link.key_id))
         [cause] = named(
@@ -171,7 +176,7 @@ def _topic_findings(status: pb.ListLinksResponse) -> Iterator[Finding]:
                 f"{as_duration(behind_ms)}"
             )
             yield FindingCode.LINK_BEHIND.found(name, cause, see_status)
-        if topic.restarts and topic.lag:
+        if topic.restarts and topic.lag:  # The copy has begun again, and has not caught up.
             yield FindingCode.LINK_RESTARTED.found(
                 name,
                 (
@@ -180,6 +185,7 @@ def _topic_findings(status: pb.ListLinksResponse) -> Iterator[Finding]:
                 ),
                 "raise the link's --rate, or the topic's delete.retention.ms at the source",
             )
+        # Records that expired at the source are reported for `_EXPIRED_MS` afterwards.
         if topic.expired_offsets and now_ms - topic.expired_ms < _EXPIRED_MS:
             yield FindingCode.LINK_TOO_LATE.found(
                 name,

@@ -34,10 +34,13 @@ class LinkGauges:
         """Replaces the values with those of all links, each given with the time of its last report."""
         self._findings.record(finding for status in statuses for finding in link_findings(*status))
         lag, behind_s = {}, {}
-        for status in (status for status, _ in statuses if status.HasField("link")):
+        for status, _ in statuses:
+            if not status.HasField("link"):
+                continue  # This status lists copies whose link was deleted.
             copying = {topic.topic_id for topic in status.topics if not topic.sealed}
             rows = [row for row in status.report.topics if row.topic_id in copying]
             lag[status.link.name] = sum(row.lag for row in rows)
+            # `complete_ms` is when a topic last had all of the source's records; 0 if unknown.
             ages_ms = (status.now_ms - row.complete_ms for row in rows if row.complete_ms)
             behind_s[status.link.name] = max([0, *ages_ms]) / 1000
         self.lag, self.behind_s = lag, behind_s

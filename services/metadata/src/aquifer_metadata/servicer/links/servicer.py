@@ -146,10 +146,12 @@ class LinkServicer(LinkServiceServicer):
     async def record_findings(self) -> None:
         """Updates the gauges of the links' findings and lag, even while no manager runs.
 
-        The gauges are created when the first link exists. It also releases the open copies, which a
-        rebuild or the trash can bring back at any time.
+        It does nothing until the first link exists. From then on it also marks open copies as
+        unprotected, so that brokers serve them. That is repeated because a rebuild or a restore
+        from the trash can bring back an unmarked copy at any time.
         """
-        if (statuses := await self._store.statuses("")) or self._gauges:
+        statuses = await self._store.statuses("")  # The empty name selects all links.
+        if statuses or self._gauges:
             self._gauges = self._gauges or LinkGauges()
             self._gauges.record(statuses)
             await self._store.release_open_copies()
@@ -197,9 +199,8 @@ class LinkServicer(LinkServiceServicer):
         both.
         """
         promotion = request.promotion
-        if not (request.name and promotion.id) or bool(promotion.topics) == bool(
-            promotion.reviewed_topics
-        ):
+        has_exactly_one_list = bool(promotion.topics) != bool(promotion.reviewed_topics)
+        if not (request.name and promotion.id and has_exactly_one_list):
             raise InvalidRequestError(
                 "a promotion needs a link, an id, and topics to promote or to review"
             )
@@ -278,12 +279,11 @@ class LinkServicer(LinkServiceServicer):
             await self._store.raise_start(
                 _checked(request.run), partition, request.log_start_offset
             )
-        elif (updates := _finishing_updates([request.finished]))[
-            0
-        ].segment_id.topic_id_partition == partition:
-            await self._store.finish(_checked(request.run), updates)
-        else:
+            return pb.ExtendLinkedLogResponse()
+        [update] = _finishing_updates([request.finished])
+        if update.segment_id.topic_id_partition != partition:
             raise InvalidRequestError(f"the update does not finish a segment of {partition}")
+        await self._store.finish(_checked(request.run), [update])
         return pb.ExtendLinkedLogResponse()
 
     async def FinishLinkedSegments(
@@ -315,8 +315,9 @@ class LinkServicer(LinkServiceServicer):
     ) -> pb.CopyAccessResponse:
         """Makes this cluster's ACLs and quotas follow the source's.
 
-        The ACLs may come in `acl_parts` requests, divided by a hash. So a request can remove only
-        the ACLs of its own part, `acl_part`.
+        The caller may divide the ACLs by a hash into `acl_parts` parts, and send one request for
+        each. A request then lists only the ACLs of the part `acl_part`, so only ACLs of that part
+        are removed when they are absent from it.
         """
         acls = set(map(acl_from_pb, request.acls))
         quotas = {quota_key_from_pb(quota): quota.bytes_per_second for quota in request.quotas}
@@ -349,9 +350,10 @@ def _finishing_updates(given: Sequence[SegmentUpdate]) -> list[RemoteLogSegmentM
     SEGMENT_CHANGES.check(len(given))
     updates = [segment_update_from_pb(update, "finished") for update in given]
     partitions = {update.segment_id.topic_id_partition for update in updates}
-    if len(partitions) < len(updates) or any(
-        update.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED for update in updates
-    ):
+    all_finish = all(
+        update.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED for update in updates
+    )
+    if len(partitions) < len(updates) or not all_finish:
         raise InvalidRequestError("each update must finish a segment, of a partition of its own")
     return updates
 

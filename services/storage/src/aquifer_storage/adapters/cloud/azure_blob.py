@@ -69,10 +69,13 @@ class AzureClient(CloudClient):
     def write(
         self, key: str, data: Buffer, *, instead_of: str | None = None, summed: bytes | None = None
     ) -> None:
-        """Writes a blob with Aquifer's stamp in its metadata, and a checksum that Azure verifies.
+        """Writes a blob with a checksum that Azure verifies, and metadata that names Aquifer.
 
-        `instead_of` is the ETag to replace, `ABSENT` to create the blob only, or None to replace
-        any. `summed` sends the checksum of other bytes, for a test of that verification.
+        Args:
+            instead_of: Write only if the blob has this ETag or, with `ABSENT`, only if it does not
+                exist. None writes unconditionally.
+            summed: Send the checksum of these bytes in place of that of `data`, to test whether
+                Azure verifies checksums.
         """
         condition: dict[str, Any] = {"overwrite": instead_of != ABSENT}
         if instead_of not in (None, ABSENT):
@@ -111,11 +114,11 @@ class AzureClient(CloudClient):
         It reads the raw response, because the library pairs responses with requests by position,
         and Azure promises no order.
         """
-        calls: list[Any] = []
+        calls: list[Any] = []  # The hook collects the library's raw HTTP exchanges here.
         self._library.delete_blobs(
             *keys, raise_on_any_failure=False, raw_response_hook=calls.append
         )
-        gone: set[int] = set()
+        gone: set[int] = set()  # Indexes into `keys`.
         for response in (call.http_response for call in calls):
             gone |= matching_parts(response.content_type, response.body(), _GONE)
         return [key for number, key in enumerate(keys) if number in gone]

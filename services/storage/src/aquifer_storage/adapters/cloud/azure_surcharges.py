@@ -21,8 +21,8 @@ def azure_surcharges(
 ) -> Surcharges:
     """Returns the costly settings of the account and the container.
 
-    A role for blobs may not read all settings, so two test blobs are examined as well: `kept_key`
-    was just written, and `deleted_key` was just deleted.
+    Credentials that cover only blobs may be unable to read some settings. So two test blobs are
+    examined as well: `kept_key` was just written, and `deleted_key` was just deleted.
     """
     found = {
         **_of_account(container),
@@ -30,16 +30,17 @@ def azure_surcharges(
         **_soft_delete(account, container, deleted_key),
         **_of_kept(container.get_blob_client(kept_key).get_blob_properties()),
     }
-    return (
-        found if Surcharge.VERSIONING in found else found | _earlier_versions(container, kept_key)
-    )
+    if Surcharge.VERSIONING in found:
+        return found
+    return found | _earlier_versions(container, kept_key)
 
 
 def _earlier_versions(container: ContainerClient, key: str) -> dict[Surcharge, str | None]:
     """Reports versions that remain from a time when versioning was enabled.
 
-    It looks at the first page of Aquifer's blobs, which includes those that Aquifer replaces all
-    the time. A blob with a version id outlives its deletion.
+    A blob with a version id is still stored after it is deleted or replaced. It is enough to list
+    the first page of Aquifer's blobs, because that page includes blobs that Aquifer replaces often.
+    `key` is a test blob's key, whose part before `FOLDER` is Aquifer's key prefix.
     """
     try:
         listed = container.list_blobs(key.rpartition(FOLDER)[0], include=["versions"])
@@ -52,7 +53,7 @@ def _earlier_versions(container: ContainerClient, key: str) -> dict[Surcharge, s
 
 def _of_account(container: ContainerClient) -> Surcharges:
     """Returns the account's costly settings: geo-redundancy and a hierarchical namespace."""
-    server_headers = []
+    server_headers = []  # Receives the response's Server header, which identifies the emulator.
     try:
         account = container.get_account_information(
             raw_response_hook=lambda call: server_headers.append(
@@ -60,7 +61,7 @@ def _of_account(container: ContainerClient) -> Surcharges:
             )
         )
     except HttpResponseError:
-        return dict.fromkeys((Surcharge.REDUNDANCY, Surcharge.FOLDERS))
+        return dict.fromkeys((Surcharge.REDUNDANCY, Surcharge.FOLDERS))  # Both are unknown (None).
     found = {}
     sku = account.get("sku_name") or ""
     # The emulator always calls itself geo-redundant.

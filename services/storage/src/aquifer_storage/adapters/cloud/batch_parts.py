@@ -14,9 +14,9 @@ def matching_parts(content_type: str, body: bytes, wanted: re.Pattern[str]) -> s
     A part's number comes from its Content-ID, because neither store promises an order.
     """
     response = message_from_bytes(f"Content-Type: {content_type}\r\n\r\n".encode() + body)
-    return {
-        int(number[1])
-        for part in response.walk()
-        if (number := _NUMBER.fullmatch(part.get("Content-ID", "")))
-        and wanted.match(str(part.get_payload()))
-    }
+    numbers: set[int] = set()
+    for part in response.walk():
+        content_id = _NUMBER.fullmatch(part.get("Content-ID", ""))
+        if content_id and wanted.match(str(part.get_payload())):
+            numbers.add(int(content_id[1]))
+    return numbers

@@ -166,8 +166,9 @@ class CloudClient(ABC):
     def time_ms(self) -> int | None:
         """Returns the store's time from the Date header of a response; None without that header.
 
-        Half a second is added, because the header is rounded down. The request reads a missing
-        object, which needs no permission on the bucket itself, and costs less than a listing.
+        The request reads an object that normally does not exist, so "not found" is a success. Such
+        a read needs no permission on the bucket itself, and costs less than a listing. Half a
+        second is added to the time, because the header is rounded down to seconds.
         """
         with self._download(self._probe_key, None) as response:
             if response.status_code != 200:

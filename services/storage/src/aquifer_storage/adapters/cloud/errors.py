@@ -80,9 +80,10 @@ def _from_answer(answer: AnswerError, what: str) -> AquiferError:
     """
     status = answer.status
     text = _redacted_line(f"{what}: the object store returned {status} {answer.code} {answer.text}")
-    if (kind := _BY_CODE.get(answer.code) or _kind_without_code(answer)) is not None:
+    kind = _BY_CODE.get(answer.code) or _kind_without_code(answer)
+    if kind is not None:
         return kind(text)
-    if status == 404:
+    if status == 404:  # A 404 that names a missing object was handled above.
         cause = "the bucket or container does not exist at this endpoint"
         return MissingBucketError(f"{cause}; {text}", retry_after_ms=RETRY_AFTER_MS)
     if status == 400 and _CHECKSUM.search(f"{answer.code} {answer.text}"):
@@ -92,9 +93,10 @@ def _from_answer(answer: AnswerError, what: str) -> AquiferError:
         return unavailable(text)
     if status in (401, 403):
         return refused(f"{CREDENTIALS}; {text}")
-    # A status below 400 is a redirect. 409 and 412 mean an archived, leased or immutable blob, or a
-    # policy of the organization.
-    return refused(text) if status < 400 or status in (409, 412) else InternalError(text)
+    is_redirect = status < 400
+    # These mean an archived, leased or immutable blob, or a policy of the organization.
+    is_blocked = status in (409, 412)
+    return refused(text) if is_redirect or is_blocked else InternalError(text)
 
 
 def _kind_without_code(answer: AnswerError) -> type[AquiferError] | None:

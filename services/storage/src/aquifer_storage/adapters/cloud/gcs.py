@@ -82,6 +82,7 @@ class GcsClient(CloudClient):
                 f" AQUIFER_STORAGE_GCS__CREDENTIALS_FILE: {' '.join(str(error).split())}"
             ) from None
         configure_session(self._session, options)
+        # The session gets a wrapper of the credentials, which renews the token in the background.
         self._token = RenewedToken(credentials)
         self._session.credentials = self._token
         self._bucket = self._library.bucket(options.bucket)
@@ -89,12 +90,16 @@ class GcsClient(CloudClient):
     def write(
         self, key: str, data: Buffer, *, instead_of: str | None = None, summed: bytes | None = None
     ) -> None:
-        """Writes an object with Aquifer's stamp in its metadata, and a checksum that Google verifies.
+        """Writes an object with a checksum that Google verifies, and metadata that names Aquifer.
 
-        `instead_of` is the generation to replace, `ABSENT` to create the object only, or None to
-        replace any. `summed` sends the checksum of other bytes, for a test of that verification.
+        Args:
+            instead_of: Write only if the object has this generation or, with `ABSENT`, only if it
+                does not exist. None writes unconditionally.
+            summed: Send the checksum of these bytes in place of that of `data`, to test whether
+                Google verifies checksums.
         """
-        blob, checksum = self._new_blob(key), _crc32c(data if summed is None else summed)
+        blob = self._new_blob(key)
+        checksum = _crc32c(data if summed is None else summed)
         # The store verifies a declared checksum. The library's own check is turned off, because it
         # would delete the object after a mismatch.
         blob.crc32c = checksum
@@ -132,7 +137,8 @@ class GcsClient(CloudClient):
         Google composes at most `_COMPOSED_AT_ONCE` objects, so more parts are first composed in
         groups, into temporary objects.
         """
-        # Google obeys the condition of the final compose request, but fake-gcs-server does not.
+        # The final compose request has the condition that `key` is absent. Google obeys that, but
+        # the emulator fake-gcs-server does not, so it is checked here too.
         if self._bucket.blob(key).exists(**self._once):
             raise PreconditionFailedByStoreError(f"{key} exists")
         while len(part_keys) > _COMPOSED_AT_ONCE:

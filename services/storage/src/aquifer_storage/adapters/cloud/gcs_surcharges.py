@@ -26,8 +26,8 @@ def gcs_surcharges(
 ) -> Surcharges:
     """Returns the bucket's costly settings.
 
-    A role for objects may not read the bucket's settings, so two test objects are examined as well:
-    `kept_key` was just written, and `deleted_key` was just deleted.
+    Credentials that cover only objects may be unable to read the bucket's settings. So two test
+    objects are examined as well: `kept_key` was just written, and `deleted_key` was just deleted.
     """
     kept = bucket.blob(kept_key)
     kept.reload(**once)
@@ -37,9 +37,9 @@ def gcs_surcharges(
         **_of_deleted(bucket, deleted_key, once),
     }
     if Surcharge.VERSIONING not in found:
-        # Versioning may have been on earlier. The first objects of the listing include those that
-        # Aquifer replaces all the time, so they would have old versions.
-        prefix = kept_key.rpartition(FOLDER)[0]
+        # Versioning may have been on earlier. Listing the first 1000 versions is enough to tell,
+        # because they include objects that Aquifer replaces often.
+        prefix = kept_key.rpartition(FOLDER)[0]  # Aquifer's key prefix.
         first_versions = bucket.client.list_blobs(
             bucket, 1000, prefix=prefix, versions=True, **once
         )
@@ -61,23 +61,25 @@ def gcs_lifecycle_rules(bucket: Bucket, once: Mapping[str, Any]) -> list[Lifecyc
         settings.reload(**once)
     except ClientError:
         return None
-    conditions = (
-        rule["condition"] for rule in settings.lifecycle_rules if rule["action"]["type"] == "Delete"
-    )
-    return [
-        LifecycleRule(f"a lifecycle rule deletes objects with the condition {condition}", prefix)
-        for condition in conditions
-        if condition.get("isLive", True) and not condition.get("numNewerVersions")
-        if _OF_OTHER_OBJECTS.isdisjoint(condition)
-        for prefix in condition.get("matchesPrefix") or [""]
-    ]
+    rules: list[LifecycleRule] = []
+    for rule in settings.lifecycle_rules:
+        if rule["action"]["type"] != "Delete":
+            continue
+        condition = rule["condition"]
+        is_for_old_versions = not condition.get("isLive", True) or condition.get("numNewerVersions")
+        if is_for_old_versions or not _OF_OTHER_OBJECTS.isdisjoint(condition):
+            continue
+        text = f"a lifecycle rule deletes objects with the condition {condition}"
+        prefixes = condition.get("matchesPrefix") or [""]  # The empty prefix matches all keys.
+        rules += [LifecycleRule(text, prefix) for prefix in prefixes]
+    return rules
 
 
 def _of_bucket(bucket: Bucket, once: Mapping[str, Any]) -> Surcharges:
     """Returns the costly settings in the bucket's own configuration.
 
-    If the role may not read it, the settings that the test objects cannot rule out are reported as
-    unknown.
+    If the credentials may not read the configuration, three settings are reported as unknown
+    (None). The caller's test objects reveal the other settings.
     """
     try:
         bucket.reload(**once)
@@ -120,7 +122,7 @@ def _of_deleted(bucket: Bucket, key: str, once: Mapping[str, Any]) -> Surcharges
             version.delete(**once)
     try:
         listed = list(bucket.client.list_blobs(bucket, prefix=key, soft_deleted=True, **once))
-    except ClientError:  # as for a bucket without soft delete
+    except ClientError:  # This listing fails in a bucket without soft delete, for example.
         return found
     if any(blob.soft_delete_time for blob in listed):
         found[Surcharge.SOFT_DELETE] = "soft delete keeps deleted objects"

@@ -129,11 +129,12 @@ def _is_endpoint(text: str, *, may_have_path: bool) -> bool:
         has_address = bool(url.hostname) and url.port != 0
     except ValueError:
         return False
+    max_path_segments = 1 if may_have_path else 0
     return (
         has_address
         and text.startswith(("http://", "https://"))
         and not re.search(r"[\s@?#]", text)
-        and url.path.rstrip("/").count("/") <= int(may_have_path)
+        and url.path.rstrip("/").count("/") <= max_path_segments
     )
 
 

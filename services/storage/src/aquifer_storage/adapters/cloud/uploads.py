@@ -55,7 +55,8 @@ class CloudUpload:
             lambda client: client.put_part(self._key, part_key, data),
             len(data),
         )
-        # The marker is checked after the write, so that either this call or the abort sees the part.
+        # An abort deletes the marker first, and then lists the parts. Checking the marker after the
+        # write therefore ensures that either this call or the abort deletes the part.
         if not await self._is_open():
             await self._store.delete([part_key])
             raise self._gone()
@@ -129,8 +130,8 @@ class CloudUploads:
         """Keys under a prefix that have an open upload."""
         async for info in self._store.list_objects(self._root):
             key = None
-            if info.key.endswith(f"/{_MARKER}"):
-                with suppress(RemoteResourceNotFoundError):  # it has just ended
+            if info.key.endswith(f"/{_MARKER}"):  # A marker's content is the key being uploaded.
+                with suppress(RemoteResourceNotFoundError):  # The upload has just ended.
                     key = (await self._store.get(info.key)).decode(errors="replace")
             if key is not None and key.startswith(prefix):
                 yield key

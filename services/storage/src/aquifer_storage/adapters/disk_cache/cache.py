@@ -52,11 +52,12 @@ class DiskCache:
         self._index = DiskCacheIndex(root / "index.sqlite3", self._forget_all)
         self._readers = ThreadPoolExecutor(_READ_THREADS, thread_name_prefix="disk-read")
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="disk-write")
-        self._lock = threading.Lock()
+        self._lock = threading.Lock()  # Guards `_touched` and `_waiting_puts`.
+        # Entry name -> time of its last read in ns, for the reads that the index does not have yet.
         self._touched: dict[str, int] = {}
-        self._waiting_puts = 0
+        self._waiting_puts = 0  # Writes that are queued for the writer thread.
         self._timeout_s = timeout_s
-        self._bypassed_until_s = 0.0
+        self._bypassed_until_s = 0.0  # Until this monotonic time, reads skip the disk.
         self._writer.submit(self._guarded, self._open)
 
     async def get(self, key: ChunkKey) -> bytes | None:

@@ -161,7 +161,7 @@ class FileKeyRing:
         return _Loaded(active=active, keys=keys)
 
     def _read(self, path: Path, states: _FileStates, given: str) -> bytes:
-        """Returns a file's content. After a failure, `states` is set so that the next use reloads the ring.
+        """Returns a file's content, or raises `InvalidConfigurationError`.
 
         `given` is the file's name as the user wrote it. The error omits that name if it looks like
         a key that was pasted in place of a file name.
@@ -169,8 +169,8 @@ class FileKeyRing:
         try:
             return path.read_bytes()
         except OSError as error:
-            states.seen = _UNREAD
-            if quotable(given) != given:
+            states.seen = _UNREAD  # This matches no real state, so the next use reloads the ring.
+            if quotable(given) != given:  # `quotable` masks a text that looks like a secret.
                 raise InvalidConfigurationError(
                     f"key ring {quotable(str(self._path))}: a file cannot be read, and its name "
                     "looks like a key; give the name of a file that holds the key"

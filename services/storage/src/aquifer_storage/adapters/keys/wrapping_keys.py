@@ -96,6 +96,7 @@ def parse_wrapping_key(content: bytes, where: str) -> WrappingKey:
         InvalidConfigurationError: The content has neither form. The message never includes the key.
     """
     try:
+        # Remove the indentation and the carriage returns that an editor may have added.
         content = "\n".join(map(str.strip, decode_edited_text(content).split("\n"))).encode()
     except NotUtf8Error as error:
         raise InvalidConfigurationError(

@@ -67,14 +67,18 @@ class AdaptiveLimit:
         self._max_requests = max_requests
         self._stall_timeout_s = stall_timeout_s
         self._clock = clock
-        self._in_use = 0
+        self._in_use = 0  # The permits that are taken.
+        # Each waiter's future, with the monotonic time at which it began to wait.
         self._waiting: deque[tuple[asyncio.Future[None], float]] = deque()
+        # When the limit was last lowered, and when a request last succeeded.
         self._lowered_s = float("-inf")
         self._succeeded_s = float("-inf")
+        # Since the last success: the key that was rejected last, and whether the rejections concern
+        # more than one object.
         self._rejected_key: str | None = None
         self._is_rejecting_all = False
-        self._pauses = TaskOwner()
-        _LIMITS.add(self)
+        self._pauses = TaskOwner()  # Tasks that release a permit after a pause.
+        _LIMITS.add(self)  # Reports `value` as a metric.
 
     @asynccontextmanager
     async def slot(self, key: str | None = None) -> AsyncIterator[None]:
@@ -92,9 +96,9 @@ class AdaptiveLimit:
             raise
         except RemoteStorageUnavailableError as error:
             if self._is_load(key):
-                self._refused(began_s, error)
+                self._back_off(began_s, error)
             else:
-                self._release()
+                self._release()  # Only this one object is being throttled.
             raise
         except AquiferError:
             self._succeeded()  # An error such as "not found" still means that the store answered.
@@ -148,10 +152,13 @@ class AdaptiveLimit:
     def _is_load(self, key: str | None) -> bool:
         """Notes a rejection, and returns whether it shows that the store as a whole is overloaded.
 
-        It does if, since the last success, a request without a key or two different keys were
-        rejected.
+        Rejections of a single key may only mean that this object is changed too often. The store
+        counts as overloaded once it rejects a second key, or a request without a key. That lasts
+        until the next success.
         """
-        self._is_rejecting_all |= key is None or self._rejected_key not in (None, key)
+        is_second_key = self._rejected_key is not None and self._rejected_key != key
+        if key is None or is_second_key:
+            self._is_rejecting_all = True
         self._rejected_key = key
         return self._is_rejecting_all
 
@@ -166,11 +173,14 @@ class AdaptiveLimit:
         self.value = min(float(self._max_requests), more)
         self._release()
 
-    def _refused(self, began_s: float, error: AquiferError) -> None:
-        """Lowers the limit after a rejection, and releases the permit, after a pause if the limit is below one."""
+    def _back_off(self, began_s: float, error: AquiferError) -> None:
+        """Handles a rejection: lowers the limit, releases the permit, and fails overdue waiters.
+
+        If the limit is below one, the permit is released only after a pause, which spaces requests.
+        """
         self._lower(began_s, error)
         if self.value < 1:
-            self._pauses.start(self._pause(_SPACING_S / self.value), self._release)
+            self._pauses.start(self._pause(_SPACING_S / self.value), if_cancelled=self._release)
         else:
             self._release()
         self._give_up_waiting(error)

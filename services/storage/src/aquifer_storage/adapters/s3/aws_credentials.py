@@ -59,7 +59,7 @@ def aws_provider(
             url = _endpoint(endpoint, "AWS_ENDPOINT_URL_STS", "https://sts.<region>.amazonaws.com")
             fetch = partial(_web_identity, url, Path(_variable("AWS_WEB_IDENTITY_TOKEN_FILE")))
         case "container":
-            if endpoint:
+            if endpoint:  # ECS gives only a path, which belongs after the configured endpoint.
                 endpoint = endpoint.rstrip("/") + os.environ.get(
                     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", ""
                 )
@@ -150,9 +150,9 @@ class RefreshingCredentials(providers.Provider):
                     "credentials_not_refreshed", source=self._source, error=self._problem
                 )
                 max_delay_s = _RETRY_S
-        delay_s = max(
-            _RETRY_EXPIRED_S, min(max_delay_s, self._remaining_lifetime_s(self.current) / 2)
-        )
+        half_lifetime_s = self._remaining_lifetime_s(self.current) / 2
+        # The lower bound spaces the attempts while there are no valid credentials.
+        delay_s = max(_RETRY_EXPIRED_S, min(max_delay_s, half_lifetime_s))
         self._next_refresh_s = self._clock.monotonic_s() + delay_s
 
     def _remaining_lifetime_s(self, credentials: Credentials | None) -> float:
@@ -199,10 +199,8 @@ def _instance(url: str, http: urllib3.PoolManager) -> Credentials:
         return response.data.decode().strip()
 
     token = text("PUT", "/latest/api/token", {"X-aws-ec2-metadata-token-ttl-seconds": "60"})
-    headers, roles_path = (
-        {"X-aws-ec2-metadata-token": token},
-        "/latest/meta-data/iam/security-credentials/",
-    )
+    headers = {"X-aws-ec2-metadata-token": token}
+    roles_path = "/latest/meta-data/iam/security-credentials/"
     role = text("GET", roles_path, headers)
     return providers.IamAwsProvider(http_client=http).fetch(url + roles_path + role, {**headers})
 

@@ -17,10 +17,13 @@ class S3BulkReader(S3ObjectStore):
         self._turns = asyncio.Semaphore(options.connections)
 
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
-        """Reads a range. A whole object is first requested directly, and otherwise read in a thread.
+        """Reads a range of an object, with a direct request on the event loop if possible.
 
-        A direct request needs credentials at hand, and a key that is short enough not to be split.
-        After any unusual response, the read is repeated in a thread, which handles errors.
+        A direct request is tried only for a whole object. It needs credentials that are already
+        fetched, and a key with no part so long that the store may keep it under a split name.
+
+        All other reads take the base class's way, through a worker thread. So does a read whose
+        direct request gets an unusual response, because only the base class handles errors.
         """
         async with self._turns:
             is_whole_with_short_key = (

@@ -139,9 +139,10 @@ class S3Client(CheckedWrites):
         self._credentials = provider
         self._key_prefix = options.key_prefix
         self._split_marker = split_key(f"{options.key_prefix}_aquifer/split-keys")
-        self._must_mark = options.marks_split_keys
-        self._may_head_bucket = True
+        self._must_mark = options.marks_split_keys  # Becomes False once the marker exists.
+        self._may_head_bucket = True  # Becomes False if a policy denies HeadBucket.
         self._splits_keys: bool | None = None  # None until the first long key has probed the store.
+        # If the option is None, the library chooses the style from the endpoint.
         if options.virtual_host_style:
             self.enable_virtual_style_endpoint()  # type: ignore[no-untyped-call]
         elif options.virtual_host_style is not None:
@@ -157,8 +158,11 @@ class S3Client(CheckedWrites):
         """Returns the name under which a key is stored in the bucket.
 
         A long key is split only in stores that reject long components, so that existing objects in
-        other stores keep their names. The first long key probes the store. The first split key that
-        is not from a store check also writes the marker.
+        other stores keep their names.
+
+        This method can send requests. For the first long key, it probes whether the store needs
+        splitting. For the first key that it splits, it writes the marker, unless the key belongs to
+        a test object of the store check (`CHECK_FOLDER`).
         """
         split = split_key(key)
         if split == key:
@@ -409,25 +413,24 @@ def _credentials(options: S3Options) -> Provider:
 def unasked(
     response: urllib3.BaseHTTPResponse, position: int, length_bytes: int | None
 ) -> str | None:
-    """Returns what a response has in place of the requested range; None if it has that range.
+    """Checks that a response has the requested range, and returns None if it has.
 
-    A body with another range or encoding would otherwise look like corruption.
+    Otherwise it returns a description of what was received, for an error message. Without this
+    check, a body with another range or encoding would look like corrupt data.
     """
     encoding = response.headers.get("content-encoding", "")
     if encoding not in ("", "identity", "aws-chunked"):
         return f"a body encoded with {encoding}"
     if response.status == 206:
         content_range = response.headers.get("content-range", "")
-        return (
-            None if content_range.startswith(f"bytes {position}-") else f"range {content_range!r}"
-        )
+        if content_range.startswith(f"bytes {position}-"):
+            return None
+        return f"range {content_range!r}"
     # Any other status sends the whole object, which is right only if the range covers all of it.
     range_is_long_enough = length_bytes is None or (response.length_remaining or 0) <= length_bytes
-    return (
-        None
-        if position == 0 and range_is_long_enough
-        else f"the whole object with {response.status}"
-    )
+    if position == 0 and range_is_long_enough:
+        return None
+    return f"the whole object with {response.status}"
 
 
 def read_piece(response: urllib3.BaseHTTPResponse, length_bytes: int) -> bytes:

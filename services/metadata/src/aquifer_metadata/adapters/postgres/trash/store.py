@@ -226,15 +226,19 @@ class SqlTrashStore:
         self._clock = clock
         self._trace_id = trace_id
         self._defaults = defaults
+        # Computes each partition's kept start, with the grace periods of its deleted records.
         self._fates = Fates(database, policy, clock)
+        # Id of a saved topic -> the monotonic time from which `hide_saved` may try it again.
         self._next_attempt_s: dict[uuid.UUID, float] = {}
 
     async def describe(
         self, name: str, topic_id: KafkaUuid | None, configs: Mapping[str, str]
     ) -> pb.DescribeTrashResponse:
-        """Returns the trash's rules and, if `name` is given, how long that topic and its records would be kept.
+        """Returns the trash's rules, and two times for the topic `name` unless `name` is empty.
 
-        The times are those of a deletion that is made now, in a topic with these `configs`.
+        `topic_keep_ms` is how long the trash would keep the topic if it were deleted now.
+        `records_keep_ms` is the least time for which the trash would keep deleted records of the
+        topic; it is 0 without a storage service. Both assume that the topic has these `configs`.
         """
         if not (rows := await self._database.rows(_CLUSTER)):
             raise change_log.not_initialized()
@@ -244,6 +248,7 @@ class SqlTrashStore:
             return response
         values = {"topic_id": topic_id and to_uuid(topic_id), "configs": json.dumps(configs)}
         uncompacted_ms = await self._database.scalar(_UNCOMPACTED, values)
+        # This stands for the topic's oldest segment, as if that segment were deleted now.
         oldest_segment = DeletedSegment(
             topic=name, configs=configs, uncompacted_for_ms=uncompacted_ms or 0
         )
@@ -304,7 +309,8 @@ class SqlTrashStore:
     async def hide_saved(self) -> None:
         """Hides the topics that a rebuild has left saved, as soon as the cluster can host them.
 
-        Each topic is tried at most once every `_HIDE_AGAIN_S`.
+        A saved topic is only a row in the trash. Hiding it gives its partitions to brokers again,
+        while clients still do not see it. Each topic is tried at most once every `_HIDE_AGAIN_S`.
 
         Stored by 0.5.0: every topic in the trash.
         """
@@ -322,27 +328,36 @@ class SqlTrashStore:
             self._signal.changed(CLUSTER)
 
     async def _hide(self, topic_id: uuid.UUID, connection: AsyncConnection) -> None:
-        """Hides one saved topic, if it is coordinated or each of its partitions has a replica on a known broker."""
+        """Turns one saved topic into a hidden topic, whose partitions brokers host.
+
+        The topic stays saved unless it is coordinated, or each of its partitions has a replica on
+        a broker that the cluster knows.
+        """
         changes = await change_log.begin(connection)
         await check_not_recovering(connection)
-        kept = await restoring.find_kept(connection, topic_id)
-        if kept is None or not kept.saved:
-            return
-        replicas = kept.replicas_among(await restoring.known_brokers(connection))
-        # A partition on other brokers would get an empty log in place of the logs on brokers that
-        # may still return. Only an explicit restore may decide that.
-        if is_coordinated(kept.configs) or all(replicas):
+        trashed = await restoring.find_kept(connection, topic_id)
+        if trashed is None or not trashed.saved:
+            return  # The topic has been released or hidden meanwhile.
+        replicas_of_partitions = trashed.replicas_among(await restoring.known_brokers(connection))
+        # A partition without a known replica would start with an empty log on other brokers,
+        # although its own brokers may still return. Only an explicit restore may decide that.
+        if is_coordinated(trashed.configs) or all(replicas_of_partitions):
             factory = PartitionFactory(self._defaults)
-            partitions = await restoring.partitions_of(connection, kept, factory)
+            partitions = await restoring.partitions_of(connection, trashed, factory)
             now_ms, trace_id = self._clock.now_ms(), self._trace_id()
-            await restoring.hide(changes, kept, partitions, now_ms=now_ms, trace_id=trace_id)
+            await restoring.hide(changes, trashed, partitions, now_ms=now_ms, trace_id=trace_id)
             await changes.finish()
 
     def _disposal(self, partition: TopicIdPartition, row: _DisposalRow) -> Disposal:
-        """Decides how long the trash keeps one deleted segment, and for what reason."""
+        """Decides how long the trash keeps one deleted segment, and for what reason.
+
+        `row.fate` has the partition's configs and its confirmed log start. Records below the log
+        start may have some of their grace period left, which is the time *owed* to them.
+        """
         rules = self._policy.rules()
         fate, offsets = row.fate, row.offsets
-        now_ms, kept = self._fates.earlier_ms(fate), self._fates.current(fate)
+        # `now_ms` is the earlier of this service's time and the database's.
+        now_ms, kept_now = self._fates.earlier_ms(fate), self._fates.current(fate)
         segment = DeletedSegment(
             topic=partition.topic,
             configs=fate.configs,
@@ -351,7 +366,7 @@ class SqlTrashStore:
             is_released=row.is_released,
             is_below_start=offsets is not None and offsets.end_offset < fate.confirmed_offset,
             uncompacted_for_ms=row.uncompacted_for_ms,
-            owed_ms=kept.owed_ms(now_ms, offsets.first_offset, offsets.end_offset)
+            owed_ms=kept_now.owed_ms(now_ms, offsets.first_offset, offsets.end_offset)
             if offsets
             else 0,
         )
@@ -359,15 +374,18 @@ class SqlTrashStore:
             keep_ms=trash.keep_ms(segment, rules),
             reason=trash.reason_of(segment),
             cluster_id=row.cluster_id,
-            grace_ms=rules.grace_ms or kept.owed_ms(now_ms, 0, kept.known_log_start),
+            # 0 tells storage that there is no trash. After the trash is switched off, that holds
+            # only once no time is owed to any deleted record of the partition.
+            grace_ms=rules.grace_ms or kept_now.owed_ms(now_ms, 0, kept_now.known_log_start),
             is_topic_erased=row.is_released,
         )
 
     async def _release(self, chosen: str, values: Mapping[str, object]) -> None:
-        """Releases the topics that the SQL query `chosen` selects, which is run under the cluster's lock.
+        """Releases the topics that the SQL query `chosen` selects.
 
-        It deletes their entries in the trash and the partitions of the hidden ones, and marks their
-        remote segments for deletion at once. A topic that exists again only loses its entry.
+        One transaction, under the cluster's lock, deletes the topics' entries in the trash, removes
+        the partitions of hidden topics, and marks the topics' remote partitions for immediate
+        deletion. A topic that exists again (`is_live`) only loses its entry.
         """
 
         async def work(connection: AsyncConnection) -> list[str]:
@@ -383,10 +401,11 @@ class SqlTrashStore:
             await remove_partitions(changes, hidden, tiered, now_ms=now_ms, trace_id=trace_id)
             mark = partial(mark_topic, connection, tiered=False, now_ms=now_ms, trace_id=trace_id)
             for row in released:
-                # A rebuild or a restore may have recorded segments since the deletion, and an
-                # interrupted restore may have stored some without recording them. The marks prove
-                # to a scrub and a rebuild that those are unwanted. They also release the WAL files
-                # of partitions without a segment, of which a rebuild has no rows.
+                # The partitions of a saved topic are marked for deletion here. A rebuild or a
+                # restore may have recorded segments since the topic was deleted. An interrupted
+                # restore may even have stored segments without recording them. The marks tell a
+                # scrub and a rebuild that these segments are unwanted. The marks also free the WAL
+                # files of partitions that have no segment, and so have no row after a rebuild.
                 partitions_to_mark = row.partitions if row.is_tiered or row.restored_from else 0
                 if partitions_to_mark or (row.partitions and row.is_remote):
                     await mark(row.topic_id, row.name, partitions=partitions_to_mark)
@@ -396,6 +415,7 @@ class SqlTrashStore:
                 state = await load_state(connection)
                 state.excluded_topic_ids = sorted(reserved_ids.union(state.excluded_topic_ids))
                 await save_state(connection, state)
+            # Managers may delete the marked partitions at once, however recent the marks are.
             await make_due(connection, [row.topic_id for row in released])
             await changes.finish(force=bool(released))
             return [row.name for row in released]

@@ -113,13 +113,15 @@ def _while_off(logs: str) -> Query[EarlierTiering]:
 def _at_beginning(logs: str, events: str = "true") -> Query[TieringBeginning]:
     """Builds the query for the `TieringBeginning` of logs whose tiering begins.
 
-    Logs whose earlier segments were purged are left out, because a purge's events do not say where
+    For each log, the query returns the offset at which tiering begins, and what has become of the
+    segments of an earlier period of tiering. `gone_offset` is the offset after those segments.
+    A log is left out if its earlier segments were purged, because a purge's events do not say where
     the segments ended.
 
     Args:
         logs: SQL that selects each log's `topic_id`, `partition`, `start_offset` and `is_exact`.
-            Without `is_exact`, the offset is only an upper bound of the log start, and counts only
-            if it is above the earlier segments.
+            If `is_exact` is false, `start_offset` is only an upper bound of the log start. The log
+            is then left out unless `start_offset` is above `gone_offset`.
         events: A SQL condition on the history events that count.
     """
     return Query(

@@ -234,16 +234,17 @@ class SqlWalCatalog:
         ]
 
     async def apply(self, report: WalReport) -> None:
-        """Releases a partition's pins up to the report's floor, except on the files that the report lists.
+        """Applies a leader's report of the WAL files that its partition still needs.
 
-        Nothing is released if the report is not from the current leader, or while the partition
-        must keep its files: during a recovery, while its expiration is paused, or after a loss that
-        nobody has accepted.
+        The partition's pins at or below the report's floor are released, except on the files that
+        the report lists. Nothing is released if the report is not from the current leader.
         """
         tip = report.topic_id_partition
         key = {"topic_id": to_uuid(tip.topic_id), "partition": tip.partition}
 
         async def work(connection: AsyncConnection) -> None:
+            # The query finds no row while the partition must keep its files: during a recovery,
+            # while its expiration is paused, or after a loss that nobody has accepted.
             row = (await connection.execute(_FLOOR_AND_LEADER_EPOCH, key)).one_or_none()
             if row is not None:
                 floor = validated_floor(report, floor=row.wal_floor, leader_epoch=row.leader_epoch)
@@ -289,11 +290,12 @@ class SqlWalCatalog:
 
 def pin_reason(state: PinState) -> PinReason:
     """Returns why a partition pins files."""
-    if state.leader is None:
+    if state.leader is None:  # No broker hosts the partition. A leaderless one has `NO_LEADER`.
         is_deleted = state.delete_state is not None or state.is_in_trash
         return PinReason.TOPIC_DELETING if is_deleted else PinReason.UNKNOWN_TOPIC
     if state.paused:
         return PinReason.EXPIRATION_PAUSED
     if state.leader == NO_LEADER:
         return PinReason.NO_LEADER
+    # `recent` means that all pins are above the WAL floor, where none can be released yet.
     return PinReason.GRACE_PERIOD if state.recent else PinReason.NOT_RELEASED

@@ -36,6 +36,7 @@ async def tick(database: Database, signal: ChangeSignal) -> None:
 
     async def advance(connection: AsyncConnection) -> None:
         changes = await change_log.begin(connection)
+        # Check again under the cluster's lock, since another replica may have advanced the epoch.
         if await is_due(connection):
             # Every new cluster version brings the WAL epoch and the floor up to date.
             await changes.finish(force=True)
