@@ -177,6 +177,8 @@ async def test_a_forced_promotion_keeps_the_rest_and_uses_no_offset_again(linked
     await copy_in_three_segments(pair)
     await pair.source.stop(1)
     await lose_and_accept(target, lost)
+    log = target.nodes[1].services.partitions.get("t", 0).log
+    await eventually(lambda: log.log_start_offset == (0 if lost else 1))
     await target.stop_all()
     await target.start(1)
 

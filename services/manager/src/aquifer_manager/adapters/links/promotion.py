@@ -303,13 +303,15 @@ class Promotion:
                 if progress.seen_ms
                 else "the source was never read, so any record may be missing"
             )
-        # Gaps are offsets that were copied and then lost here. Those below the log start are moot.
+        # Gaps are offsets that were copied and then lost here. A gap is moot if the source has
+        # deleted it too. The copy's log start does not show that, because it rises past a lost
+        # first segment.
         lost = [
             f"{offsets_text(gap.offsets)} of partition {gap.partition}"
             for partition in copy.partitions
             if (extent := partition.extent) is not None
             for gap in extent.gaps
-            if gap.end_offset > extent.start_offset
+            if partition.seen is None or gap.end_offset > partition.seen.start
         ]
         losses += named("offsets that the copy has lost", lost)
         if aborted := sum(count for _, count in cuts):
