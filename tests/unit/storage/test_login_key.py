@@ -1,7 +1,10 @@
 """The key that encrypts only the logins of links."""
 
+import os
+
 import pytest
 from aquifer_core.errors import PreconditionError
+from aquifer_rpc.process import durability
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.keys.login_key import LoginKey
 from aquifer_storage.domain.transform.sealed_secrets import seal, unseal
@@ -31,3 +34,12 @@ async def test_a_lost_key_is_named_and_only_a_new_login_replaces_it(tmp_path):
     await seal(key, b"new", "link")
     with pytest.raises(PreconditionError, match="another key"):
         await unseal(key, sealed, "link")
+
+
+async def test_the_name_of_a_new_key_is_on_disk_before_it_seals_a_login(tmp_path, monkeypatch):
+    path, flushed = tmp_path / "login.key", []
+    monkeypatch.setattr(
+        durability, "flush_to_disk", lambda fd: flushed.append((os.fstat(fd).st_ino, path.exists()))
+    )
+    await seal(LoginKey(path, None), b"secret", "link")
+    assert (tmp_path.stat().st_ino, True) in flushed

@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import os
+from pathlib import Path
 from typing import Final
 
 _UNSUPPORTED: Final = (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
@@ -31,3 +32,12 @@ def flush_to_disk(descriptor: int, *, data_only: bool = False) -> None:
     # macOS has no `fdatasync`.
     sync = getattr(os, "fdatasync", os.fsync) if data_only else os.fsync
     sync(descriptor)
+
+
+def flush_path(path: Path) -> None:
+    """Opens a file or directory, and makes it survive a power failure. Blocks."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        flush_to_disk(descriptor)
+    finally:
+        os.close(descriptor)

@@ -24,7 +24,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.formats.batches.checksum import Buffer
-from aquifer_rpc.process.durability import flush_to_disk
+from aquifer_rpc.process.durability import flush_path
 from aquifer_rpc.process.paths import ABSENT, entries_like, exists, is_file
 
 from aquifer_storage.adapters.long_keys import join_key, split_key
@@ -190,7 +190,7 @@ class FilesystemObjectStore:
         which fails atomically if `path` exists; the result is then False. The loop repeats only if
         a concurrent deletion has removed the parent directory.
         """
-        _sync(temporary)
+        flush_path(temporary)
         for _ in range(_ATTEMPTS):
             with suppress(FileExistsError, FileNotFoundError):  # deletions remove empty directories
                 path.parent.mkdir(parents=True, exist_ok=True)
@@ -343,7 +343,7 @@ def _sync_names(path: Path, root: Path) -> None:
 
 def _sync_directory(folder: Path) -> None:
     with suppress(FileNotFoundError):  # deleted meanwhile
-        _sync(folder)
+        flush_path(folder)
 
 
 def _fail_listing(error: OSError) -> None:
@@ -361,14 +361,6 @@ def _is_removed(folder: Path) -> bool:
     except OSError:
         return False
     return True
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        flush_to_disk(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _make_file(path: Path) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from aquifer_core.text.redaction import quotable
-from aquifer_rpc.process.durability import flush_to_disk
+from aquifer_rpc.process.durability import flush_path, flush_to_disk
 from aquifer_rpc.process.paths import exists
 
 from aquifer_storage.adapters.keys.wrapping_keys import WrappingKey, parse_wrapping_key
@@ -74,3 +74,5 @@ class LoginKey:
             flush_to_disk(file.fileno())
             with suppress(FileExistsError):
                 os.link(file.name, self._path)
+        # The file's name must be on disk before the database has a login that needs the key.
+        flush_path(self._path.parent)
