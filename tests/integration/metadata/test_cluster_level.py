@@ -138,9 +138,9 @@ async def test_this_release_does_not_serve_a_cluster_of_a_later_level(
 async def test_an_older_cluster_must_stop_for_its_migration(metadata_dsn, monkeypatch):
     options = DatabaseOptions(dsn=metadata_dsn)
 
-    async def is_refused(at, cause):
+    async def is_refused(at, cause, revision="head"):
         with pytest.raises(PreconditionError, match=f"{cause} of a release before 0.7.0.*stop all"):
-            await migrate(options)
+            await migrate(options, revision)
         assert sql(metadata_dsn, "SELECT version_num FROM alembic_version") == [(at,)]
 
     async def renew():
@@ -156,6 +156,7 @@ async def test_an_older_cluster_must_stop_for_its_migration(metadata_dsn, monkey
         "'', 1, '[]', '', '', '{}', true, now() + interval '1 hour', '{}')",
     )
     await is_refused(previous_release.SCHEMA, "broker 7")
+    await is_refused(previous_release.SCHEMA, "broker 7", "+1")
 
     await migrate(options, "0038")
     with psycopg.connect(metadata_dsn, autocommit=True) as service:

@@ -93,7 +93,8 @@ async def migrate(
     async with Database(options) as database:
         (await database.read(describe_server)).check()
         current = await database.read(lambda connection: connection.run_sync(_current_revision))
-        target = head_revision() if revision == "head" else revision
+        # A relative step forward, such as "+1", is checked like the newest revision.
+        target = head_revision() if revision == "head" or revision.startswith("+") else revision
         # Revisions are zero-padded numbers, so they compare correctly as text. "base" would sort
         # after all of them, and is excluded.
         goes_beyond_previous_release = target > previous_release.SCHEMA and target != "base"
