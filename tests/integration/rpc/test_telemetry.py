@@ -98,19 +98,23 @@ async def test_more_series_than_a_message_holds_arrive(otlp_collector: OtlpColle
     assert len(topics) == _SERIES
 
 
-async def test_an_authority_that_cannot_be_read_ends_the_start(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("option", "cause"),
+    [("CERTIFICATE", b"none.pem cannot be read"), ("CLIENT_KEY", b"must be set together")],
+)
+async def test_an_unusable_tls_file_ends_the_start(tmp_path: Path, option, cause) -> None:
     """And does not leave a process that sends nothing."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-c",
         _SENDING,
         "https://127.0.0.1:1",
-        env={**os.environ, "OTEL_EXPORTER_OTLP_CERTIFICATE": str(tmp_path / "none.pem")},
+        env={**os.environ, f"OTEL_EXPORTER_OTLP_{option}": str(tmp_path / "none.pem")},
         stderr=asyncio.subprocess.PIPE,
     )
     _, errors = await asyncio.wait_for(process.communicate(), 60)
     assert process.returncode == 1
-    assert b"none.pem cannot be read" in errors
+    assert cause in errors
 
 
 @pytest.mark.parametrize(

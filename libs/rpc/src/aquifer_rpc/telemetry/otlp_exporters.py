@@ -84,7 +84,7 @@ def _files(to: Destination) -> TlsFiles | None:
     authorities = path_of("CERTIFICATE")
     certificates = path_of("CLIENT_CERTIFICATE")
     key = path_of("CLIENT_KEY")
-    if _is_plain(to) or not (authorities or certificates):
+    if _is_plain(to) or not (authorities or certificates or key):
         return None
     return TlsFiles(
         authorities=authorities, certificates=certificates, key=key, interval_s=_INTERVAL_S
