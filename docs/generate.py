@@ -50,9 +50,9 @@ def kafka_faults_page() -> str:
         "# Faults of Apache Kafka\n"
         "\n"
         "`aquifer status` and `aquifer kafka check` report these faults as the finding "
-        "`kafka_fault`. A fault is *shielded* if Aquifer's plugin prevents it. For that, the broker "
-        "must use Aquifer's RemoteLogMetadataManager, or only its RemoteStorageManager where the "
-        "table says so.\n"
+        "`kafka_fault`. A fault is *shielded* if Aquifer's plugin prevents it. Most shields work "
+        "only if the broker uses Aquifer's RemoteLogMetadataManager. A fault that is shielded by "
+        "the storage manager needs only Aquifer's RemoteStorageManager.\n"
         "\n"
     )
     rows = (
@@ -98,8 +98,8 @@ def why_page() -> str:
     ]
     head = (
         "# Reasons given by `aquifer why`\n\n"
-        "`aquifer why` gives one of these reasons (`Explanation.reason`) for why a segment is still "
-        "local, has not been deleted or rewritten, or cannot be read.\n\n"
+        "`aquifer why` explains why a segment is still local, has not been deleted or rewritten, or "
+        "cannot be read. Its answer has one of these reasons in the field `Explanation.reason`.\n\n"
     )
     return MARK + head + "| reason | meaning and remedy |\n|---|---|\n" + "\n".join(lines) + "\n"
 

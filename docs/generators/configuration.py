@@ -42,8 +42,9 @@ _SHARED_GROUPS: dict[type[BaseModel], str] = {
 _INTRODUCTION = """# Configuration
 
 Services read environment variables, and the broker reads Kafka's `server.properties`. A process
-refuses to start if a value is invalid, or if an unknown variable has that service's prefix. It then
-prints one line that names the key, the value and the remedy.
+refuses to start if a value is invalid. A service also refuses to start if it finds an unknown variable
+with its own prefix, such as `AQUIFER_STORAGE_`. In both cases, the process prints one line that names
+the key, the value and the remedy.
 
 Read the [twenty settings that matter most](#the-settings-that-matter-most), then
 [what you must set](#what-you-must-set) to connect the processes. The rest of this page is for
@@ -143,7 +144,7 @@ def _without_repeats(rows: Iterable[Row]) -> Iterator[Row]:
     first: dict[str, str] = {}
     for row in rows:
         name = first.setdefault(row[-1], _name(row))
-        yield row if name == _name(row) else (*row[:-1], f"Has the same meaning as `{name}`.")
+        yield row if name == _name(row) else (*row[:-1], f"See the description of `{name}`.")
 
 
 def _name(row: Row) -> str:

@@ -38,8 +38,9 @@ ESSENTIAL = {
             "AQUIFER_STORAGE_METADATA__ENDPOINTS",
             "metadata:7200",
             (
-                "The addresses of the metadata service. The storage service needs them to keep the "
-                "trash and to [refuse a wrong bucket](../install/object-stores.md#store-identity)."
+                "The addresses of the metadata service. Without the metadata service, the storage "
+                "service keeps no trash, and cannot [detect that it has the wrong "
+                "bucket](../install/object-stores.md#store-identity)."
             ),
         ),
     ),

@@ -43,14 +43,15 @@ MOST_IMPORTANT = {
         "A higher rate lowers the latency of diskless writes, but raises the cost of PUT requests."
     ),
     "AQUIFER_STORAGE_READING__CHUNK_CACHE_BYTES": (
-        "Size this cache at 32 MiB for each partition that consumers read from the bucket at "
-        "the same time."
+        "Memory for caching remote segments. Count the partitions that consumers read from the "
+        "bucket at the same time, and allow 32 MiB for each."
     ),
     "remote.log.manager.copy.max.bytes.per.second": (
         "Keeps a backlog of segment uploads from using all of a broker's network bandwidth."
     ),
     "remote.log.manager.fetch.max.bytes.per.second": (
-        "Keeps consumers that read old records from the bucket from slowing down other clients."
+        "Limits reads from the bucket, so that consumers of old records do not slow down other "
+        "clients."
     ),
     "aquifer.telemetry.endpoint": (
         "The collector to which a broker sends its metrics and traces. The alerts depend on "

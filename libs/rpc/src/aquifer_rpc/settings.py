@@ -81,8 +81,9 @@ class AuthSettings(Group):
     turns on authorization and the audit log, and requires TLS.
     """
     enforce: bool = True
-    """If false, unauthorized calls are served anyway, and are recorded in the audit log. Unless the
-    server listens on a loopback address, false requires `AQUIFER_PRIVATE_NETWORK=true`.
+    """If false, unauthorized calls are served anyway, and are recorded in the audit log. The server
+    accepts the value `false` only if it listens on a loopback address, or if
+    `AQUIFER_PRIVATE_NETWORK=true` is set.
     """
     reload_interval_s: PositiveFloat = 5.0
     """Interval between reads of the identities file."""
@@ -114,8 +115,9 @@ class GrpcServerSettings(Group):
     watch for changes.
     """
     deadline_reserve_s: float = Field(default=0.05, ge=0)
-    """The server gives up on an RPC this long before the caller's deadline, so that it can still
-    report what it was waiting for. The reserve is at most 5 % of the time that the caller allows.
+    """The server gives up on an RPC this long before the caller's deadline. That leaves time to
+    tell the caller what the server was waiting for. The server reserves at most 5 % of the time
+    that the caller allows.
     """
     min_remaining_s: float = Field(default=0.002, ge=0)
     """An RPC is rejected without being started if less than this time remains until its deadline."""
@@ -172,8 +174,8 @@ class GrpcClientSettings(Group):
     tls: TlsClientSettings | None = None
     """Unset: plaintext."""
     token_file: Path | None = None
-    """File with the bearer token that the client sends. It requires TLS, and is reloaded when it
-    changes, like the TLS files.
+    """File with the bearer token that the client sends. Sending a token requires TLS. Like the TLS
+    files, this file is reloaded when it changes.
     """
     max_message_bytes: PositiveInt = 4 * MEBIBYTE
     """Largest message received or sent."""
@@ -220,8 +222,8 @@ class GrpcClientSettings(Group):
     interval is at most one second.
     """
     private_connection: bool = False
-    """Gives this client a connection of its own, instead of one that it shares with the process's
-    other gRPC clients of the same address.
+    """If true, this client opens a connection of its own. If false, the gRPC clients in one process
+    share a connection when they call the same address.
     """
 
 
@@ -233,8 +235,9 @@ class TelemetrySettings(Group):
     OpenTelemetry's standard `OTEL_*` variables apply.
     """
     sample_ratio: float = Field(default=1.0, ge=0, le=1)
-    """Fraction of the traces that start in this process to sample. A trace that a caller started
-    follows the caller's sampling decision. Periodic background work is traced only if it fails.
+    """Fraction of traces that are sampled. It applies to the traces that start in this process. If
+    a caller started the trace, the process follows the caller's sampling decision. Periodic
+    background work is traced only if it fails.
     """
     metrics_interval_s: PositiveFloat = 15.0
     """How often metrics are sent."""
@@ -294,8 +297,9 @@ class ServiceSettings(BaseSettings):
     """
 
     zone: str = Field(default="", max_length=255)
-    """The availability zone of this process, named as in the brokers' `broker.rack`. Callers prefer
-    a healthy replica of the service that is in their own zone.
+    """The availability zone of this process. Use the same zone names as in the brokers'
+    `broker.rack`. A process that calls this service prefers a healthy service replica in the
+    caller's own zone.
     """
     grpc: GrpcServerSettings = GrpcServerSettings()
     """gRPC server settings."""

@@ -11,7 +11,9 @@ class Dependency(Group):
     """A service that the coordinator calls."""
 
     endpoints: str
-    """Comma-separated `host:port` addresses of the service that the variable's name refers to."""
+    """Comma-separated `host:port` addresses of the metadata service (in the `METADATA` variable) or
+    of the storage service (in the `STORAGE` variable).
+    """
     client: GrpcClientSettings = GrpcClientSettings()
     """Client settings."""
 

@@ -23,12 +23,15 @@ class RoleSettings(Group):
     """A plugin's class and properties."""
 
     class_name: str
-    """Dotted Python path of the plugin class through which the manager uses storage or metadata."""
+    """Dotted Python path of a plugin class that the manager loads. A `STORAGE` variable names a
+    RemoteStorageManager, and a `METADATA` variable names a RemoteLogMetadataManager.
+    """
     endpoints: str = ""
-    """Comma-separated `host:port` addresses of the service that the variable's name refers to. The
-    manager passes them to that service's client plugin as the property `endpoints`. The
-    `LINK_SOURCE` variables are for the services that a link's source cluster uses for tiering, if
-    they are not this cluster's.
+    """Comma-separated `host:port` addresses of the storage service (in a `STORAGE` variable) or of
+    the metadata service (in a `METADATA` variable). The manager passes the addresses to its plugin
+    for that service, as the property `endpoints`. Set the variables with `LINK_SOURCE` in their
+    name only if a link's source cluster tiers through other services than this cluster does. Those
+    variables take the addresses of the source's services.
     """
     properties: dict[str, str] = Field(default_factory=dict, repr=False)
     """Further properties for the plugin class, as a JSON object. They are passed unchanged to the
@@ -72,14 +75,14 @@ class ManagerSettings(ServiceSettings):
     """
 
     thread_pool_size: int = Field(default=10, ge=1, le=1000)
-    """Maximum number of tasks of each type, such as copy or expiration, that run at once. The limit
-    for partition deletions is four times this value. It corresponds to Kafka's
-    `remote.log.manager.thread.pool.size`.
+    """Maximum number of tasks that run at once, like Kafka's `remote.log.manager.thread.pool.size`.
+    The limit applies separately to each type of task, such as copy or expiration. The limit for
+    partition deletions is four times this value.
     """
     task_interval_ms: int = Field(default=30_000, ge=1, le=_INT32_MAX)
     """Delay between a task's successful run and its next run, like Kafka's
     `remote.log.manager.task.interval.ms`. A task that has nothing to do waits until its partition
-    changes, but for at most 120 times this interval.
+    changes. That wait lasts at most 120 times this interval.
     """
     task_retry_backoff_ms: int = Field(default=500, ge=1)
     """Initial delay before a failed task is retried, like `remote.log.manager.task.retry.backoff.ms`."""
@@ -123,7 +126,7 @@ class ManagerSettings(ServiceSettings):
     merge_segments: bool = True
     """Whether small remote segments of diskless topics are merged."""
     rewrite_max_bytes_per_second: int = Field(default=64 * 1024**2, ge=1)
-    """Limit on the bytes per second that merging and compaction read and write, all added together."""
+    """One rate limit that merging and compaction share. It applies to the sum of bytes read and bytes written."""
     compaction_buffer_bytes: int = Field(default=320 * 1024**2, ge=1024)
     """Maximum memory for the record keys of one compaction pass over a coordinated topic, at 32
     bytes per key. A pass allocates only the memory that it needs. The setting corresponds to
@@ -142,7 +145,7 @@ class ManagerSettings(ServiceSettings):
     fetch_timeout_ms: int = Field(default=30_000, ge=1)
     """How long a remote read is retried if its caller set no deadline."""
     segment_lookup_ttl_ms: int = Field(default=2000, ge=0)
-    """How long the manager caches which remote segment holds an offset."""
+    """After the manager has looked up the remote segment for an offset, it caches the result for this long."""
 
     retention_minutes: int | None = Field(default=None, ge=1, le=_INT32_MAX)
     """Age limit for remote segments, which overrides the topics' `retention.ms`. It corresponds to
@@ -176,12 +179,12 @@ class ManagerSettings(ServiceSettings):
     """Maximum number of files in the cache of segment indexes. If unset, the number is not limited."""
 
     remote_index_rotate_bytes: int = Field(default=10 * 1024**2, ge=1, le=_INT32_MAX)
-    """Size at which the manager starts a new file in its on-disk index of a partition's remote
-    segments (`remote.log.index.rotate.bytes`).
+    """The manager keeps an index of each partition's remote segments on its disk. It starts a new
+    index file when the current file reaches this size (`remote.log.index.rotate.bytes`).
     """
     remote_index_rotate_ms: int = Field(default=7 * 24 * 3_600_000, ge=1)
-    """Maximum span of record timestamps that one file covers in the manager's on-disk index of a
-    partition's remote segments (`remote.log.index.rotate.ms`).
+    """The manager keeps an index of each partition's remote segments on its disk. The record
+    timestamps in one index file span at most this much time (`remote.log.index.rotate.ms`).
     """
     remote_index_unused_ms: int = Field(default=7 * 24 * 3_600_000, ge=1)
     """The manager deletes its on-disk index of a partition's remote segments if the index has not
@@ -203,7 +206,8 @@ class ManagerSettings(ServiceSettings):
 
     manifest_interval_ms: int = Field(default=30_000, ge=1)
     """Interval at which consumers' committed offsets are saved in the cluster manifest. After a
-    rebuild of the database, consumers repeat up to this much work.
+    rebuild of the database, consumers resume at the saved offsets, so they may read up to one
+    interval's worth of records again.
     """
 
     link_source_metadata: RoleSettings = RoleSettings(class_name=_GRPC_METADATA)
@@ -217,9 +221,9 @@ class ManagerSettings(ServiceSettings):
     deletes the files that are no longer needed.
     """
     wal_scan_interval_ms: int = Field(default=900_000, ge=1)
-    """Interval at which the manager lists the store to find WAL files that no broker has
-    registered. The first listing runs at startup. The WAL files of coordinated topics are also
-    listed at least this often.
+    """Interval at which the manager lists the store to find WAL files that no broker has registered
+    with the metadata service. The first listing runs at startup. The manager also lists the WAL
+    files of coordinated topics at least this often.
     """
 
     lease_ms: int = Field(default=30_000, ge=100)

@@ -65,36 +65,36 @@ class ClusterSettings(Group):
     """Cluster management settings."""
 
     broker_lease_ms: PositiveInt = 9_000
-    """A broker that sends no heartbeat for this long loses the leadership of its partitions. Unless
-    you set this, stateless brokers use 7000 instead of the default.
+    """A broker that sends no heartbeat for this long loses the leadership of its partitions. For
+    stateless brokers, the default is 7000. A value that you set applies to all brokers.
     """
     lease_check_interval_s: PositiveFloat = 0.5
     """Interval between checks for brokers whose lease has expired."""
     watch_poll_s: PositiveFloat = 0.2
-    """Interval at which the service polls the database for cluster changes while PostgreSQL's
-    notifications do not arrive, for example behind a connection pooler. While notifications arrive,
-    it polls at most once a second.
+    """Interval at which the service polls the database for cluster changes. The interval applies
+    while the service receives no notifications from PostgreSQL, for example behind a connection
+    pooler. While notifications do arrive, the service polls at most once a second.
     """
     watch_heartbeat_s: PositiveFloat = 5.0
     """Maximum time between two messages on the stream that sends cluster changes to a broker. If
     nothing changes, a heartbeat is sent.
     """
     default_partitions: PositiveInt | None = None
-    """Default number of partitions of a new topic, in place of the brokers' `num.partitions`. A
-    broker with a disk still uses its own `num.partitions` if that is higher.
+    """Default number of partitions of a new topic. It overrides the brokers' `num.partitions`, with
+    one exception: if a broker with disks creates the topic, the higher of the two values applies.
     """
     default_replication_factor: PositiveInt | None = None
-    """Default replication factor of a new topic, in place of the brokers'
-    `default.replication.factor`. A broker with a disk still uses its own
-    `default.replication.factor` if that is higher.
+    """Default replication factor of a new topic. It overrides the brokers'
+    `default.replication.factor`, with one exception: if a broker with disks creates the topic, the
+    higher of the two values applies.
     """
     max_replication_factor: PositiveInt | None = None
     """Highest replication factor that a topic may be given."""
     max_partitions_per_topic: PositiveInt = 10_000
     """Maximum number of partitions per topic."""
     wal_epoch_ms: int = Field(default=30_000, ge=100, le=3_600_000)
-    """Length of a WAL epoch. All replicas of the metadata service must have the same value. A
-    broker has between two and three epochs in which to commit a WAL file.
+    """Length of a WAL epoch. All replicas of the metadata service must have the same value. The
+    time that a broker has to commit a WAL file is two to three times this length.
     """
 
     @model_validator(mode="after")
@@ -125,8 +125,8 @@ class RemoteLogSettings(Group):
     page_size: int = Field(default=500, ge=1, le=500)
     """Number of segments that are read at once when segments are listed."""
     forget_batch: PositiveInt = 1_000
-    """Number of segments whose metadata is removed in one database transaction, after their
-    partition has been deleted.
+    """After a partition is deleted, the service removes its segment metadata in several database
+    transactions. Each transaction removes the metadata of up to this many segments.
     """
     forget_interval_s: PositiveFloat = 60.0
     """Interval between checks for deleted partitions whose segment metadata can be removed from the
@@ -135,8 +135,8 @@ class RemoteLogSettings(Group):
     undelete_grace_s: float | None = Field(default=None, ge=0, le=10 * 365 * 86_400)
     """How long deleted data stays in the trash; 0 disables the trash. If unset, data stays for 24 hours."""
     final_deletion_topics: re.Pattern[str] | None = None
-    """Deleted data of the topics whose whole name matches this regular expression bypasses the
-    trash. Use it for topics of Apache Kafka, which cannot have the topic setting
+    """If a topic's whole name matches this regular expression, the topic's deleted data bypasses
+    the trash. Use this variable with Apache Kafka, whose topics cannot have the setting
     `aquifer.trash.enable`.
     """
     history_days: PositiveInt = 90
@@ -144,13 +144,13 @@ class RemoteLogSettings(Group):
     describe a segment's current state are always kept.
     """
     diskless_history_days: PositiveInt = 3
-    """How many days the database keeps the history of diskless topics' deleted segments. These
-    segments are numerous, because merging deletes most of them. The value applies only if it is
-    below `AQUIFER_METADATA_REMOTE_LOG__HISTORY_DAYS`.
+    """How many days the database keeps the history of a deleted segment of a diskless topic.
+    Diskless topics have many deleted segments, because most of their segments are merged and then
+    deleted. The value applies only if it is below `AQUIFER_METADATA_REMOTE_LOG__HISTORY_DAYS`.
     """
     prune_batch: PositiveInt = 1_000
-    """Number of entries of the segment history that one database transaction examines when old
-    entries are deleted.
+    """The service deletes old entries from the history of segments' state changes in several
+    database transactions. Each transaction examines up to this many entries.
     """
     prune_interval_s: PositiveFloat = 21_600.0
     """Interval between deletions of old entries from the segment history."""

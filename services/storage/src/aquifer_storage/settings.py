@@ -43,9 +43,9 @@ class S3Settings(Group):
     secret_key: SecretStr = SecretStr("aquifer-secret")
     """Secret access key."""
     region: str = "us-east-1"
-    """Region of the bucket. If it is unset, the region is taken from the host name of an AWS
-    endpoint. Failing that, it is taken from `AWS_REGION` or `AWS_DEFAULT_REGION`, but only if the
-    credentials provider is not `static`.
+    """Region of the bucket. If you set no region, the service takes it from the host name of an AWS
+    endpoint. If the host name has none, the service uses `AWS_REGION` or `AWS_DEFAULT_REGION`.
+    These two variables are ignored if the credentials provider is `static`.
     """
     secure: bool = False
     """Uses TLS even if the endpoint is a loopback address."""
@@ -66,9 +66,9 @@ class S3Settings(Group):
     the configured access key and secret key, or the credentials file.
     """
     credentials_endpoint: str | None = None
-    """URL from which temporary credentials are fetched: that of AWS STS, the container agent or the
-    instance metadata service. If unset, the URL comes from the `AWS_*` variable of the chosen
-    credentials provider.
+    """URL of the service that issues temporary credentials: AWS STS, the container agent or the
+    instance metadata service. If unset, the URL comes from the `AWS_*` environment variable that
+    belongs to the chosen credentials provider.
     """
     sse: Literal["none", "s3", "kms"] = "none"
     """Server-side encryption to request for new objects. With `none`, the bucket's default
@@ -81,16 +81,17 @@ class S3Settings(Group):
     path. If unset, virtual-hosted style is used for AWS, and path style for other stores.
     """
     sign_payloads: bool = True
-    """Whether requests that are sent without TLS sign the SHA-256 hash of their body. If false,
-    only the body's CRC-32C checksum is signed, which saves a fifth of the CPU time.
+    """Whether a request's signature covers the SHA-256 hash of the request's body. This applies
+    only to requests that are sent without TLS. If false, the signature covers only the body's
+    CRC-32C checksum, which saves a fifth of the CPU time.
     """
     create_bucket: bool = True
     """Creates the bucket when it is missing."""
     connections: PositiveInt = 32
     """Maximum number of concurrent requests to the store. Read-ahead uses at most half of them."""
     hedge_ratio: float = Field(default=0.04, ge=0, le=1)
-    """Maximum fraction of GETs and WAL file uploads that are sent a second time because the first
-    response is late. With 0, none are.
+    """If the response to a GET or a WAL file upload is late, the service sends the request a second
+    time. It does so for at most this fraction of those requests; 0 disables it.
     """
     connect_timeout_s: PositiveFloat = 5.0
     """Timeout for opening a connection to the store."""
@@ -118,8 +119,8 @@ class CloudSettings(Group):
     connections: PositiveInt = 32
     """Maximum number of concurrent requests to the store. Read-ahead uses at most half of them."""
     hedge_ratio: float = Field(default=0.04, ge=0, le=1)
-    """Maximum fraction of GETs and WAL file uploads that are sent a second time because the first
-    response is late. With 0, none are.
+    """If the response to a GET or a WAL file upload is late, the service sends the request a second
+    time. It does so for at most this fraction of those requests; 0 disables it.
     """
     connect_timeout_s: PositiveFloat = 5.0
     """Timeout for opening a connection to the store."""
@@ -199,9 +200,9 @@ class CopySettings(Group):
     zstd_level: int = Field(default=DEFAULT_LEVEL, ge=1, le=MAX_LEVEL)
     """zstd compression level. Higher levels make smaller chunks, but are slower."""
     topics: dict[str, TopicSettings] = Field(default_factory=dict)
-    """JSON object that maps patterns of topic names to their own `codec`, `zstd_level` or
-    `chunk_size_bytes`, as in `{"logs-*": {"codec": "zstd"}}`. The first pattern that matches a
-    topic applies.
+    """Overrides `codec`, `zstd_level` or `chunk_size_bytes` for some topics. The value is a JSON
+    object whose keys are patterns of topic names, as in `{"logs-*": {"codec": "zstd"}}`. The first
+    pattern that matches a topic applies.
     """
     cpu_threads: PositiveInt | None = None
     """Number of threads for hashing, compression and encryption. If unset, there is one per CPU."""
@@ -225,7 +226,7 @@ class CopySettings(Group):
     """Interval between checks for unfinished multipart uploads to abort. The first check runs at startup."""
     sweep_objects_after_s: PositiveFloat = 24 * 3600.0
     """Objects that failed copies left behind are deleted at this age, measured by the store's
-    clock. It must be at least twice `AQUIFER_STORAGE_COPYING__TIMEOUT_S`.
+    clock. The value must be at least twice `AQUIFER_STORAGE_COPYING__TIMEOUT_S`.
     """
     sweep_objects_interval_s: PositiveFloat = 24 * 3600.0
     """Interval between sweeps, which delete the objects that failed copies left behind. Each sweep
@@ -260,11 +261,11 @@ class WalSettings(Group):
     """WAL files of diskless topics."""
 
     cache_bytes: PositiveInt = 256 * MIB
-    """Memory budget for recently written or read WAL files. A file is downloaded once while it stays cached."""
+    """Memory for the cache of recently written or read WAL files. A cached file is not downloaded again."""
     max_transfers: PositiveInt = 16
-    """Maximum number of concurrent uploads of WAL files, and separately of downloads. Each transfer
-    holds one file in memory. Small uploads, of up to 64 KiB, count against a separate limit of the
-    same size.
+    """Maximum number of concurrent transfers of WAL files. The limit applies separately to
+    downloads, to uploads of up to 64 KiB, and to larger uploads. Each transfer holds one file in
+    memory.
     """
 
 
@@ -285,9 +286,10 @@ class EncryptionSettings(Group):
     changes. Setting it turns on the encryption of new segments.
     """
     login_key_file: Path | None = None
-    """File with the key that encrypts the credentials with which links log in to their source
-    clusters. The key encrypts nothing else, and encrypts new credentials only if no key ring is
-    configured. A missing file is created if its directory is writable.
+    """File with an encryption key for the credentials that links use at their source clusters. The
+    key encrypts nothing else. If a key ring is configured, new credentials are encrypted with the
+    key ring instead. If the file is missing and its directory is writable, the service creates the
+    file.
     """
 
 
@@ -295,17 +297,19 @@ class MetadataLinkSettings(Group):
     """The metadata service that describes this store."""
 
     endpoints: str = ""
-    """Comma-separated `host:port` addresses of the metadata service. This setting is required. With
-    `none`, the storage service runs without a metadata service: it then keeps no trash, cannot
-    detect a wrong bucket or a second database that uses the bucket, and does not finish segment
-    deletions that have stalled.
+    """Comma-separated `host:port` addresses of the metadata service. You must set either these
+    addresses or the value `none`. With `none`, the storage service runs without a metadata service.
+    The storage service then keeps no trash, and does not finish segment deletions that have
+    stalled. It also cannot detect that it has the wrong bucket, or that a second database uses the
+    bucket.
     """
     client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
     """gRPC client settings."""
     interval_s: PositiveFloat = 5.0
-    """Interval at which the service checks for a wrong bucket, for a second database that uses the
-    bucket, for stalled segment deletions, and for a missing
-    [safeguard](../install/object-stores.md#safeguards).
+    """Interval between the storage service's periodic checks. The service checks that it has the
+    right bucket, that no second database uses the bucket, and that no segment deletion has stalled.
+    It also checks that it has every [safeguard](../install/object-stores.md#safeguards) that the
+    store requires, such as a key ring.
     """
     deletion_stalled_after_s: PositiveFloat = 10.0
     """If Apache Kafka has begun to delete a segment and has not finished after this long, the

@@ -94,8 +94,11 @@ FAULTS: Final = (
         releases=[((4, 3, 2), NEWEST)],
         condition="tiered topics with a `retention.bytes` limit",
         applies=_HAS_SIZE_LIMIT,
-        danger="a new leader can count the latest copies twice, and delete as many bytes within retention.bytes",
-        remedy="leave room in retention.bytes for what is copied in one remote.log.manager.task.interval.ms",
+        danger=(
+            "a new leader can count the most recently tiered segments twice, and so delete old "
+            "records of the same total size that retention.bytes should keep"
+        ),
+        remedy="raise retention.bytes by the bytes that are tiered during one remote.log.manager.task.interval.ms",
         is_shielded=True,
     ),
     Fault(
@@ -111,8 +114,8 @@ FAULTS: Final = (
         condition="all tiered topics",
         applies=lambda topic: topic.is_tiered,
         danger=(
-            "a replica that starts after the tiered segments forgets open transactions, and as a "
-            "leader can show aborted records"
+            "a new or rebuilt replica, whose local log starts where the tiered segments end, "
+            "forgets open transactions; if it becomes the leader, consumers can get aborted records"
         ),
         remedy="add or rebuild replicas only while no transaction is open",
         is_shielded=True,
@@ -124,12 +127,12 @@ FAULTS: Final = (
         condition="all tiered topics",
         applies=lambda topic: topic.is_tiered,
         danger=(
-            "a read_committed consumer, as librdkafka's are by default, waits until the indexes "
-            "of all later remote segments are loaded"
+            "when a consumer reads a remote segment with read_committed (librdkafka's default), "
+            "it must wait until the broker has loaded the indexes of all later remote segments"
         ),
         remedy=(
-            "set isolation.level=read_uncommitted where no producer uses transactions. Kafka 4.0 "
-            "alone helps only the segments that it tiers"
+            "set isolation.level=read_uncommitted if no producer of the topic uses transactions. "
+            "Upgrading to Kafka 4.0 helps only for segments that are tiered after the upgrade"
         ),
         is_shielded=True,
     ),
@@ -137,7 +140,7 @@ FAULTS: Final = (
         key="unclean-election",
         condition="tiered topics with `unclean.leader.election.enable=true`",
         applies=_tiered_with("unclean.leader.election.enable", bool),
-        danger="after an unclean election, consumers can get records from a remote segment that the election gave up",
+        danger="consumers can still read records from a remote segment after an unclean election has discarded them",
         remedy="set unclean.leader.election.enable=false",
     ),
     Fault(
@@ -146,8 +149,8 @@ FAULTS: Final = (
         condition="all tiered topics",
         applies=lambda topic: topic.is_tiered,
         danger=(
-            "a remote read can omit aborted transactions from its list, so that read_committed "
-            "consumers get their records"
+            "the response to a remote read can have an incomplete list of aborted transactions, "
+            "so read_committed consumers can get aborted records"
         ),
         remedy="upgrade Kafka to 3.9.1 or later",
     ),

@@ -37,9 +37,9 @@ class FindingCode(StrEnum):
         "requests."
     )
     PEER_UNREACHABLE = "peer_unreachable", "warning", (
-        "Some processes cannot reach a replica of a service. This is an error if the replica is a "
-        "coordinator that owns a shard, or if a process can reach no other replica of that "
-        "service either."
+        "Some processes cannot reach a replica of a service. This is an error if that replica is a "
+        "coordinator that owns a shard. It is also an error if a process cannot reach any replica "
+        "of the service."
     )
     BOTTLENECK = "bottleneck", "warning", (
         "For the past 15 s, a broker, the coordinator, another service, the object store or "
@@ -59,8 +59,8 @@ class FindingCode(StrEnum):
     )
     BROKER_DIFFERS = "broker_differs", "warning", (
         "A broker lacks a listener, address, certificate or login that the other brokers have. "
-        "This is an error if the broker is kept from taking work for that reason, but still leads "
-        "partitions that no other broker can take."
+        "The broker may withdraw for that reason. The finding is an error if the broker has "
+        "withdrawn but still leads partitions, because no other broker can take them over."
     )
     NO_BROKER = "no_broker", "warning", (
         "No broker node is registered, although the cluster has had broker nodes before."
@@ -79,8 +79,8 @@ class FindingCode(StrEnum):
         "level](../install/upgrading.md#the-cluster-level)."
     )
     CLUSTER_MISMATCH = "cluster_mismatch", "error", (
-        "A service refuses a caller that belongs to another cluster or uses another database. The "
-        "code is also used when two Apache Kafka clusters have a topic with the same id."
+        "A service refuses a caller that belongs to another cluster or uses another database. This "
+        "finding also appears if two Apache Kafka clusters have a topic with the same id."
     )
     PROVIDER_UNREACHABLE = "provider_unreachable", "warning", (
         "A broker cannot read the identity provider's signing keys, and keeps using the keys that "
@@ -122,8 +122,8 @@ class FindingCode(StrEnum):
     )
     LOG_START_ROSE = "log_start_rose", "error", (
         "A partition's log start offset has advanced, although neither retention nor "
-        "DeleteRecords moved it. This is only a warning if the cause is unknown because the "
-        "database was rebuilt."
+        "DeleteRecords moved it. After a rebuild of the database, Aquifer may be unable to tell "
+        "what moved the offset. The finding is then only a warning."
     )
     LOG_END_FELL = "log_end_fell", "error", (
         "A log has lost committed records at its end. This is only a warning if the topic allows "
@@ -134,7 +134,8 @@ class FindingCode(StrEnum):
         "holds their last in-sync replica."
     )
     PARTITION_NOT_LOADED = "partition_not_loaded", "error", (
-        "A broker cannot load a partition of which it is the leader or the home."
+        "A partition's leader, or the home broker of a coordinated partition, cannot load the "
+        "partition."
     )
     PARTITION_OFFLINE = "partition_offline", "error", (
         "Some partitions have no leader, or their leader is still recovering."
@@ -147,8 +148,8 @@ class FindingCode(StrEnum):
         "or aborted is lost."
     )
     MANIFEST_OVERDUE = "manifest_overdue", "error", (
-        "Requests have been waiting for over 30 s for a storage service to write a new cluster "
-        "manifest to the bucket."
+        "Some requests, such as deletions, complete only after a storage service has written a "
+        "new cluster manifest to the bucket. That write has been outstanding for over 30 s."
     )
     MANIFEST_TOO_LARGE = "manifest_too_large", "error", (
         "The cluster manifest exceeds its size limit, so it is no longer written. The finding "
@@ -164,8 +165,8 @@ class FindingCode(StrEnum):
     )
     COORDINATOR_DOWN = "coordinator_down", "error", "A shard has no working batch coordinator."
     COORDINATOR_IMPAIRED = "coordinator_impaired", "warning", (
-        "A standby coordinator is down, or a coordinator has stopped reporting or cannot write "
-        "the journal's mirror to the bucket."
+        "A standby coordinator is down, a coordinator has stopped reporting, or a coordinator "
+        "cannot write the journal's mirror to the bucket."
     )
     COORDINATOR_BUSY = "coordinator_busy", "warning", "A coordinator uses over 70 % of one CPU core for its shards."
     SHARD_NOT_SERVED = "shard_not_served", "error", (
@@ -192,11 +193,12 @@ class FindingCode(StrEnum):
         "Values that compaction should have erased therefore stay in the bucket."
     )
     WAL_FILES_KEPT = "wal_files_kept", "warning", (
-        "Some partitions have kept their WAL files from being deleted for longer than usual."
+        "Some WAL files have been kept for longer than usual, because partitions still need them."
     )
     WAL_FILES_LATE = "wal_files_late", "warning", (
-        "WAL files that were written before a rebuild of the database reached the bucket only "
-        "after that rebuild. The files are kept, because their records may not be in any log."
+        "Brokers wrote some WAL files before the database was rebuilt, but the files reached the "
+        "bucket only after the rebuild. The files are kept, because their records may not be in "
+        "any log."
     )
     WAL_FILES_UNDELETABLE = "wal_files_undeletable", "warning", (
         "The store refuses to delete some WAL files, or some objects of the journal's mirror."
@@ -210,13 +212,14 @@ class FindingCode(StrEnum):
         "although no part of the cluster is overloaded."
     )
     READS_CROSS_ZONES = "reads_cross_zones", "warning", (
-        "A consumer with `client.rack` reads a coordinated topic from another zone, because the "
-        "topic's replication factor is too low for every zone to have a listed replica."
+        "A consumer with `client.rack` reads a coordinated topic from a broker in another zone. "
+        "Such a consumer can read only from the brokers that are listed as a partition's replicas. "
+        "The topic's replication factor is too low for that list to have a broker in every zone."
     )
     TOPIC_OBSOLETE = "topic_obsolete", "warning", "An ordinary topic has the name of one of Kafka's internal topics."
     PLUGIN_SILENT = "plugin_silent", "error", (
-        "A running Apache Kafka broker sends no reports to this metadata service through "
-        "Aquifer's plugin. This is only a warning if the broker has never sent one."
+        "An Apache Kafka broker is running, but the metadata service receives no reports from "
+        "Aquifer's plugin in that broker. This is only a warning if the broker has never reported."
     )
     BROKER_CANNOT_TIER = "broker_cannot_tier", "error", (
         "An Apache Kafka broker has tiering turned off, or uses a different RemoteStorageManager "
@@ -237,7 +240,7 @@ class FindingCode(StrEnum):
     )
     KAFKA_FAULT = "kafka_fault", "error", (
         "A broker runs a release of Apache Kafka with a [known fault](kafka-faults.md) that "
-        "affects one of its topics. This is an error if the fault loses records in ordinary "
+        "affects a topic on that broker. This is an error if the fault loses records in ordinary "
         "operation, or if the plugin's protection against the fault does not work in that "
         "release. Otherwise it is a warning."
     )
@@ -279,16 +282,16 @@ class FindingCode(StrEnum):
         "`delete.retention.ms` at the source."
     )
     SOURCE_FENCED = "source_fenced", "error", (
-        "A link's promotion was interrupted, and may have left ACLs at the source cluster that "
-        "deny writes to the topics."
+        "A link's promotion was interrupted. The source cluster may still have the ACLs that the "
+        "promotion created to deny writes to the linked topics."
     )
     RECORDS_WITHHELD = "records_withheld", "error", (
-        "A broker refuses all reads of a topic that comes from a link's or read replica's source, "
-        "because ACLs protect the topic there and this broker has no authorizer."
+        "A broker refuses all reads of a topic of a link or a read replica. ACLs protect the topic "
+        "in the source cluster, and this broker has no authorizer with which to protect it."
     )
     SOURCE_WRITTEN = "source_written", "error", (
-        "A link's source cluster has records of a topic that were not copied before the topic was "
-        "promoted."
+        "A linked topic has been promoted, but the source cluster has records in that topic that "
+        "the link did not copy."
     )
     # fmt: on
 

@@ -135,9 +135,10 @@ RPC_SYSTEM_NAME: Final = Attribute("rpc.system.name", doc="Always `grpc`.")
 RPC_METHOD: Final = Attribute(
     "rpc.method",
     doc=(
-        "On spans, the name of the RPC's method alone. On metrics, `/{service}/{method}`. "
-        "OpenTelemetry's current conventions expect the fully qualified method in this "
-        "attribute, but Aquifer puts that in the span's name."
+        "The RPC's method. On spans, the value is the method's name without the service. On "
+        "metrics, the value is `/{service}/{method}`. OpenTelemetry's current conventions "
+        "expect the fully qualified method name in this attribute, but Aquifer uses the fully "
+        "qualified name as the span's name instead."
     ),
 )
 RPC_STATUS: Final = Attribute("rpc.response.status_code", doc="Status code, such as `OK`.")
@@ -276,7 +277,8 @@ OBJECT_STORE_LIMIT: Final = gauge(
     unit="{request}",
     doc=(
         "Current limit on concurrent requests to the object store. The limit drops when the "
-        "store throttles requests, and falls below 1 when all requests fail."
+        "store throttles requests. When all requests fail, the limit falls below 1, which means "
+        "that requests are sent one at a time with pauses between them."
     ),
     attributes=(OBJECT_STORE, OPERATION),
 )
@@ -524,8 +526,8 @@ KAFKA_THROTTLE_TIME: Final = counter(
 METADATA_TOPIC_SPAN: Final = Span(
     "metadata topic/{request}",
     doc=(
-        "A Kafka request sent by the RemoteLogMetadataManager that keeps segment metadata in "
-        "a topic."
+        "The topic-based RemoteLogMetadataManager, which keeps segment metadata in a Kafka "
+        "topic, sends one Kafka request."
     ),
 )
 DISKLESS_STAGE: Final = Attribute(
@@ -598,27 +600,27 @@ DISKLESS_READ_SPAN: Final = Span(
 DISKLESS_PRODUCE_SPAN: Final = Span(
     "diskless/produce",
     doc=(
-        "A broker handles the diskless batches of a Produce request, until every batch has a "
-        "result. The span has trace links to the WAL uploads of those batches that are in "
-        "other traces."
+        "A broker handles the diskless batches of a Produce request. The span lasts until every "
+        "batch has a result. The upload of a batch's WAL file may be recorded in another "
+        "request's trace. This span then has a trace link to that upload's `diskless/put` span."
     ),
     attributes=(WAL_FILE,),
 )
 DISKLESS_PUT_SPAN: Final = Span(
     "diskless/put",
     doc=(
-        "A broker uploads a WAL file. The span's parent is the first sampled "
-        "`diskless/produce` span with a batch in the file, and it has trace links to the "
-        "other such spans."
+        "A broker uploads a WAL file, which can hold batches of many Produce requests. This "
+        "span is a child of the first sampled request's `diskless/produce` span. It has trace "
+        "links to the `diskless/produce` spans of the other sampled requests."
     ),
     attributes=(WAL_FILE, BYTES),
 )
 DISKLESS_COMMIT_SPAN: Final = Span(
     "diskless/commit",
     doc=(
-        "A broker asks the batch coordinator to commit uploaded batches. The span's parent is "
-        "the first sampled `diskless/put` span of those batches, and it has trace links to "
-        "the other such spans."
+        "A broker asks the batch coordinator to commit the batches of one or more WAL uploads. "
+        "This span is a child of the first sampled upload's `diskless/put` span. It has trace "
+        "links to the `diskless/put` spans of the other sampled uploads."
     ),
 )
 DISKLESS_REPLICATE_SPAN: Final = Span(
@@ -650,16 +652,17 @@ DISKLESS_COMMIT_REQUESTS: Final = counter(
     "aquifer.diskless.commit.requests",
     unit="{request}",
     doc=(
-        "Requests to commit uploaded batches that this broker sent to the batch coordinator "
-        "or to partition leaders. Requests for partitions that it leads itself are included."
+        "Commit requests that this broker sent. A commit request asks the batch coordinator or "
+        "a partition leader to commit uploaded batches. The count includes requests for "
+        "partitions that this broker leads itself."
     ),
 )
 DISKLESS_COMMIT_BYTES: Final = counter(
     "aquifer.diskless.commit.bytes",
     unit="By",
     doc=(
-        "Bytes of commit requests and commit results that this broker sent to other brokers "
-        "for leader-based topics."
+        "Bytes that this broker sent to other brokers to commit the batches of leader-based "
+        "topics. Both commit requests and their responses are counted."
     ),
 )
 DISKLESS_FAILED_BATCHES: Final = counter(
@@ -680,8 +683,9 @@ DISKLESS_BEHIND_TIME: Final = counter(
     "aquifer.diskless.behind.time",
     unit="s",
     doc=(
-        "Total time during which producers were falling behind while they had their maximum "
-        "number of requests in flight. Only periods of 2 s or more are counted."
+        "Total time for which producers of diskless topics were falling behind. A producer is "
+        "counted only while it has its maximum number of requests in flight. Periods shorter "
+        "than 2 s are not counted."
     ),
     attributes=(KAFKA_CLIENT_ID, CLIENT_SETTING, BROKER_SETTING),
 )
@@ -711,9 +715,9 @@ DISKLESS_CACHE_BYTES: Final = gauge(
 COORDINATOR_ROUND_SPAN: Final = Span(
     "coordinator/round",
     doc=(
-        "A coordinator commits a round of journal entries to PostgreSQL. The span's parent is "
-        "the first sampled request in the round, and it has trace links to the other sampled "
-        "requests."
+        "A coordinator commits a round of journal entries to PostgreSQL. One round can serve "
+        "many requests. This span is a child of the first sampled request's span. It has trace "
+        "links to the spans of the other sampled requests."
     ),
 )
 COORDINATOR_TAKEOVER_SPAN: Final = Span(
@@ -774,9 +778,9 @@ COORDINATOR_BACKLOG: Final = gauge(
     "aquifer.coordinator.backlog",
     unit="By",
     doc=(
-        "Bytes written to a shard's journal since its last checkpoint, for the coordinator's "
-        "shard with the highest value. A shard refuses batches while its value is above 64 "
-        "MiB."
+        "A shard's backlog is the bytes written to its journal since the last checkpoint. Each "
+        "coordinator reports the largest backlog among the shards that it owns. A shard refuses "
+        "batches while its backlog is above 64 MiB."
     ),
 )
 COORDINATOR_MIRROR_AGE: Final = gauge(
@@ -790,9 +794,10 @@ COORDINATOR_RESULTS: Final = gauge(
     "aquifer.coordinator.remembered_results",
     unit="By",
     doc=(
-        "Memory used for the commit results that a coordinator keeps in case brokers resend "
-        "their requests, for its shard with the highest value. A shard refuses batches while "
-        "its value is above 256 MiB."
+        "A coordinator keeps each shard's commit results in memory, in case brokers resend "
+        "their commit requests. The metric is the largest amount of memory that any one shard "
+        "uses for these results. A shard refuses batches while its results use more than 256 "
+        "MiB."
     ),
 )
 FINDING_CODE: Final = Attribute("aquifer.finding.code", doc="The code of a [finding](findings.md).")
@@ -833,9 +838,9 @@ LINK_BEHIND: Final = gauge(
     "aquifer.link.behind",
     unit="s",
     doc=(
-        "How far a link is behind its source in time: every topic of the link has all the "
-        "records that the source had this long ago. The value also grows while the source or "
-        "the managers are down."
+        "Time by which a link is behind its source. For example, 60 means that every topic of "
+        "the link has all the records that the source had 60 s ago. The value also grows while "
+        "the source or the managers are down."
     ),
     attributes=(LINK,),
 )
@@ -942,8 +947,8 @@ TRANSACTIONS_HANGING: Final = gauge(
     "aquifer.transactions.hanging",
     unit="{transaction}",
     doc=(
-        "Open transactions that no transaction coordinator will ever end, in the partitions "
-        "that this broker leads."
+        "Open transactions that no transaction coordinator will ever commit or abort. Each "
+        "broker counts those in the partitions that it leads."
     ),
 )
 CONSUMER_GROUP_LAG: Final = gauge(
@@ -1008,9 +1013,9 @@ WAL_FILES: Final = gauge(
     "aquifer.wal.files",
     unit="{file}",
     doc=(
-        "Number of WAL files: those of leader-based topics that are registered in metadata, "
-        "plus those of coordinated topics that were found by listing the store. Each manager "
-        "reports the total for the whole cluster."
+        "Number of WAL files. For leader-based topics, the manager counts the files that are "
+        "registered in metadata. For coordinated topics, it counts the files that it found by "
+        "listing the store. Each manager reports the total for the whole cluster."
     ),
 )
 WAL_BYTES: Final = gauge(
@@ -1024,15 +1029,15 @@ WAL_UNDELETABLE_FILES: Final = gauge(
     "aquifer.wal.undeletable_files",
     unit="{file}",
     doc=(
-        "WAL files and objects of the journal's mirror that this manager failed to delete at "
-        "its last attempt."
+        "Objects that this manager failed to delete at its last attempt. The count covers WAL "
+        "files and the objects of the journal's mirror."
     ),
 )
 WAL_UNREADABLE_FILES: Final = gauge(
     "aquifer.wal.unreadable_files",
     unit="{file}",
     doc=(
-        "WAL files that are in the store but not registered in metadata, and whose footer the "
-        "manager could not parse in its last scan."
+        "WAL files whose footer the manager could not parse in its last scan of the store. "
+        "Only files that are not registered in metadata are counted."
     ),
 )

@@ -87,9 +87,9 @@ _NODE: Final = (
         "aquifer.advertised.dns.cache.ms",
         30_000,
         (
-            "How long a starting broker waits before it joins a running cluster, if its "
-            "advertised host name has moved to a new IP address. The wait lets clients' DNS "
-            "caches drop the old address."
+            "If a starting broker's advertised host name has moved to a new IP address, the "
+            "broker waits this long before it joins a running cluster. The wait lets clients' "
+            "DNS caches drop the old address."
         ),
     ),
     string_list(
@@ -144,8 +144,8 @@ _TOPICS: Final = (
         "leader.imbalance.check.interval.seconds",
         300,
         (
-            "Interval at which the broker checks for partitions whose leadership it should take "
-            "back as their preferred leader."
+            "Interval at which the broker checks whether it should take back the leadership of "
+            "any partition for which it is the preferred leader."
         ),
     ),
     positive_int(
@@ -216,8 +216,9 @@ _GROUPS: Final = (
         "offsets.retention.minutes",
         10_080,
         (
-            "How long a committed offset is kept. The offset does not expire while its group "
-            "subscribes to the topic, nor until the group has been empty for this long."
+            "How long a committed offset is kept. An offset never expires while its group "
+            "subscribes to the topic. If the group becomes empty, its offsets are kept for this "
+            "long after that."
         ),
     ),
     positive_long(

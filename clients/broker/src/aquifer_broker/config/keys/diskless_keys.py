@@ -29,8 +29,8 @@ DISKLESS_DEFINITIONS: Final = (
         ConfigType.DOUBLE,
         4.0,
         (
-            "How many times per second, at most, the broker uploads a WAL file that is not yet "
-            "full, as long as no producer is falling behind. Higher values lower the latency and "
+            "Maximum rate at which the broker uploads WAL files that are not yet full. This rate "
+            "applies as long as no producer is falling behind. Higher values lower the latency and "
             "raise the cost. If your store does not charge for requests, set 1000: the broker "
             "then chooses the rate itself."
         ),
@@ -42,8 +42,8 @@ DISKLESS_DEFINITIONS: Final = (
         ConfigType.DOUBLE,
         None,
         (
-            "How many times per second, at most, the broker uploads a WAL file that is not yet "
-            f"full, while a producer is falling behind. If only `{PUTS_PER_SECOND}` is set, its "
+            "While a producer is falling behind, the broker may upload WAL files that are not yet "
+            f"full at up to this rate. If only `{PUTS_PER_SECOND}` is set, its "
             f"value applies here too. If neither key is set, the limit is {DEFAULT_CAP_PER_S:g}. "
             f"That default rises to {DEFAULT_HIGHER_CAP_PER_S:g} for a producer that allows only "
             "one request in flight, or that sends a separate request for each of many partitions."
@@ -56,8 +56,8 @@ DISKLESS_DEFINITIONS: Final = (
         True,
         (
             "Whether the broker pauses a producer once the producer has its maximum number of "
-            "requests in flight. The pause lasts until the next WAL upload is due. It lowers the "
-            "producer's latency, and is reported to the producer as throttle time."
+            "requests in flight. The pause lasts until the next WAL upload is due. Pausing lowers "
+            "the producer's latency. The producer sees the pause as throttle time."
         ),
         dynamic=True,
     ),
@@ -103,9 +103,9 @@ DISKLESS_DEFINITIONS: Final = (
         "diskless.storage.endpoints",
         (),
         (
-            "Addresses of the storage service's replicas in this broker's zone, which the broker "
-            "prefers for WAL files. If the list is empty or those replicas are unavailable, the "
-            "broker uses `remote.log.storage.endpoints`."
+            "Addresses of the storage service's replicas in this broker's zone. The broker "
+            "prefers these replicas for WAL files. If the list is empty or these replicas are "
+            "unavailable, the broker uses `remote.log.storage.endpoints`."
         ),
     ),
 )

@@ -58,8 +58,8 @@ _BOUNDED: Final = {
         100,
         4_000,
         (
-            "How far, in offsets, a share group may read beyond the oldest record of a partition "
-            "whose delivery is not complete."
+            "How many offsets a share group may read ahead in a partition. The count starts at "
+            "the oldest record whose delivery is not complete."
         ),
     ),
 }

@@ -18,9 +18,9 @@ REPLICATION_DEFINITIONS: Final = (
     optional_string(
         "inter.broker.listener.name",
         (
-            "The listener that other brokers connect to. It defaults to the first listener. If "
-            "the broker has neither a SASL listener nor an authorizer, the default is instead an "
-            "extra listener on a free port, with the first listener's settings."
+            "The listener that other brokers connect to. If the broker has a SASL listener or an "
+            "authorizer, the default is the first listener. Otherwise the default is an extra "
+            "listener, which uses a free port and the first listener's settings."
         ),
     ),
     string(
@@ -46,8 +46,8 @@ REPLICATION_DEFINITIONS: Final = (
         "replica.fetch.max.bytes",
         4 << 20,
         (
-            "Maximum bytes per partition in one fetch of a follower. A batch that is larger than "
-            "this is still replicated."
+            "Maximum bytes that a follower fetches for each partition in one request. A batch "
+            "that is larger than this is still replicated."
         ),
     ),
     define(
@@ -55,8 +55,8 @@ REPLICATION_DEFINITIONS: Final = (
         ConfigType.INT,
         6 << 20,  # Small enough for the allocator to reuse the buffer.
         (
-            "Maximum bytes, over all partitions, in one fetch of a follower from a leader. A "
-            "batch that is larger than this is still replicated."
+            "Maximum bytes that a follower fetches in one request, for all partitions together. "
+            "A batch that is larger than this is still replicated."
         ),
         validator=at_least(1),
     ),
@@ -105,9 +105,10 @@ REPLICATION_DEFINITIONS: Final = (
         "aquifer.reassignment.throttled.rate",
         LONG_MAX,
         (
-            "Limit on the bytes per second that this broker sends, and separately fetches, for "
-            "replicas that a reassignment has added and that are not yet in sync. `aquifer "
-            "rebalance` sets this key."
+            "Limit, in bytes per second, on the replication traffic of reassignments. It applies "
+            "to each new replica until that replica is in sync. The broker counts the bytes that "
+            "it sends and the bytes that it fetches separately, each as a total over all such "
+            "replicas. `aquifer rebalance` sets this key."
         ),
         dynamic=True,
     ),

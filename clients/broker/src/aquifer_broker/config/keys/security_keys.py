@@ -140,9 +140,9 @@ SECURITY_DEFINITIONS: Final = (
     optional_string(
         "sasl.jaas.config",
         (
-            "JAAS configuration, which can hold the users of the PLAIN mechanism, this broker's "
-            "login to other brokers, or the trust store for an identity provider. The key must "
-            "have the prefix `listener.name.<listener>.<mechanism>.`."
+            "JAAS configuration. It can define the users of the PLAIN mechanism, the credentials "
+            "with which this broker logs in to other brokers, or the trust store for an identity "
+            "provider. You must prefix this key with `listener.name.<listener>.<mechanism>.`."
         ),
         sensitive=True,
     ),

@@ -40,10 +40,10 @@ SUITE_DEFINITIONS: Final = (
         "aquifer.allow.unprotected.copies",
         False,
         (
-            "If true, topics that come from a link's or read replica's source cluster can be read "
-            "like any other topic, even if ACLs protect them at the source. If false, reading "
-            "such a protected topic requires an authorizer on this broker, and a client that is a "
-            "super user or is allowed by an ACL."
+            "Applies to a topic of a link or a read replica if ACLs protect that topic in the "
+            "source cluster. If true, clients can read the topic like any other topic. If false, "
+            "the topic is readable only if this broker has an authorizer. The client must then "
+            "be a super user, or be allowed by an ACL."
         ),
     ),
     string(
