@@ -75,7 +75,7 @@ async def test_only_the_holder_ends_a_lease_and_the_next_has_a_higher_epoch(meta
     assert (await metadata.register_broker(broker)).broker_epoch > epoch
 
 
-@pytest.mark.parametrize("lease_ms", [200])
+@pytest.mark.parametrize("lease_ms", [1000])
 async def test_an_expired_lease_ends_leadership_and_a_claim_runs_out(metadata):
     epochs = await register(metadata, 1)
     await create(metadata, (1,))

@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_core.cluster_metadata.hand_over import HandOver, SealedLog
+from aquifer_core.cluster_metadata.topology import NO_LEADER
 from aquifer_core.config.conversion import Phase, conversion_of
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import RemoteStorageUnavailableError
@@ -508,13 +509,19 @@ async def test_no_replica_goes_before_the_store_has_the_hand_over(cluster, table
 
 @pytest.mark.wide
 async def test_a_compacted_log_that_is_only_in_the_bucket_is_converted_and_not_cancelled(
-    cluster, table
+    cluster, table, command
 ):
     await table.write(a=b"0", b=b"1")
     with hold_phase(Phase.TIERING):
         await alter(cluster, "t", COORDINATED)
         await table.until_tiered()
         await cluster.replace_brokers(1, 2)
+
+        async def is_given_up():
+            await command.run("brokers", "accept-loss", "1", "2", "--apply")
+            return cluster.any.view.topic("t").partition(0).leader != NO_LEADER
+
+        await eventually(is_given_up)
         assert await table.read(2) == [(0, "a", b"0"), (1, "b", b"1")]
         await eventually(
             partial(cluster.sql, "SELECT 1 FROM conversion_report WHERE whole_log_epoch = -1")

@@ -21,6 +21,7 @@ from aquifer_broker.diskless import telemetry, upkeep
 from aquifer_broker.diskless.coordinated import followed_logs
 from aquifer_broker.hosting import selector
 from aquifer_broker.log.diskless.batches import WalBatches
+from aquifer_broker.log.tail.log import Tail
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core.errors import NotLeaderError, UnavailableError
@@ -735,14 +736,16 @@ async def test_copies_have_no_files_and_idle_ones_go(cluster, topic, monkeypatch
 async def test_a_tail_past_its_bound_reads_the_journal_again(
     cluster, topic, monkeypatch, is_checkpointed
 ):
-    """Tiering waits for the mirror, which is held up here."""
-    mirrored = asyncio.Event()
+    """Tiering is held up, so that the rolled segments stay in the tails."""
+    may_tier = asyncio.Event()
 
-    async def await_mirror(self, copy, await_mirror=followed_logs.FollowedLogs.await_mirror):
-        await mirrored.wait()
-        await await_mirror(self, copy)
+    @asynccontextmanager
+    async def held_segment_data(self, base_offset, segment_data=Tail.segment_data):
+        await may_tier.wait()
+        async with segment_data(self, base_offset) as data:
+            yield data
 
-    monkeypatch.setattr(followed_logs.FollowedLogs, "await_mirror", await_mirror)
+    monkeypatch.setattr(Tail, "segment_data", held_segment_data)
     monkeypatch.setattr(upkeep, "_MAX_ROLLED_BATCHES", 0)
     monkeypatch.setattr(upkeep, "_IN_USE_MS", 0)
     home, guest = await topic.create()
@@ -771,7 +774,7 @@ async def test_a_tail_past_its_bound_reads_the_journal_again(
     await fold()
     assert (await base_offsets(guest, 3))[0] == 2
 
-    mirrored.set()
+    may_tier.set()
     await topic.released(12)
     third = await topic.at(topic.third)
     assert [(await base_offsets(third, each))[0] for each in range(3, 12, 2)] == [2, 4, 6, 8, 10]
