@@ -29,9 +29,9 @@ class RoleSettings(Group):
     endpoints: str = ""
     """Comma-separated `host:port` addresses of the storage service (in a `STORAGE` variable) or of
     the metadata service (in a `METADATA` variable). The manager passes the addresses to its plugin
-    for that service, as the property `endpoints`. Set the variables with `LINK_SOURCE` in their
-    name only if a link's source cluster tiers through other services than this cluster does. Those
-    variables take the addresses of the source's services.
+    for that service, as the property `endpoints`. The manager has a second pair of these variables,
+    with `LINK_SOURCE` in their names. If a link's source cluster has its own storage and metadata
+    services, set that pair to their addresses.
     """
     properties: dict[str, str] = Field(default_factory=dict, repr=False)
     """Further properties for the plugin class, as a JSON object. They are passed unchanged to the

@@ -8,8 +8,11 @@ from aquifer_core.text.redaction import quotable
     ("value", "shown"),
     [
         ("https://alice:password@s/s@localhost:9000/a", "https://alice:[hidden]@localhost:9000/a"),
-        (f"postgresql://app:{'t' * 300}@db/a", "postgresql://app:[hidden]@db/a"),
-        (f"postgresql://iam:db:5432/?X={'t' * 3000}@db/a", "postgresql://iam:[hidden]@db/a"),
+        (f"postgresql://app:{'t' * 300}@localhost/a", "postgresql://app:[hidden]@localhost/a"),
+        (
+            f"postgresql://iam:db:5432/?X={'t' * 3000}@localhost/a",
+            "postgresql://iam:[hidden]@localhost/a",
+        ),
         (f"bob:{'t' * 3000}@host:9000", "bob:[hidden]@host:9000"),
         ("alice:pass@host:9000", "alice:[hidden]@host:9000"),
         ("3ssl.key.password = two words", "3ssl.key.password =[hidden]"),

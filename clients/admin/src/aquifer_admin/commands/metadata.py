@@ -314,8 +314,10 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
 
 def _journal_rows(outcome: procedure.Outcome) -> list[Document]:
     """Returns a row for each partition of the rebuilt journal, with its offset ranges as text."""
+    if not outcome.journal:
+        return []
     rows = []
-    for partition in outcome.journal.partitions if outcome.journal else ():
+    for partition in outcome.journal.partitions:
         row = asdict(partition)
         for name in ("gaps", "overtaken", "overwriting"):
             row[name] = list(map(offsets_text, getattr(partition, name)))

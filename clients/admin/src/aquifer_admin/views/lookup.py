@@ -1,4 +1,8 @@
-"""Reads the clusters that share the services, and chooses the view of a topic."""
+"""Reads the clusters that share the services, and chooses the view of a topic.
+
+A *view* (`ClusterView`) is the command's way to query one cluster. `Clusters.nodes` is the view of
+Aquifer's broker nodes, and `Clusters.of_kafka` has one for each Apache Kafka cluster.
+"""
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
 
@@ -59,7 +63,8 @@ async def find_view(
 ) -> tuple[TopicInfo, ClusterView, Clusters]:
     """Finds a topic in any cluster, and returns it with its cluster's view and the clusters that were read.
 
-    With `or_hidden`, the id may be that of a topic in the trash.
+    It searches the trash first, but only with `or_hidden`, then Apache Kafka, and then the broker
+    nodes.
 
     Raises:
         RemoteResourceNotFoundError: there is no such topic.

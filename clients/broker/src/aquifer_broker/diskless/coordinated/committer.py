@@ -243,15 +243,17 @@ class CoordinatorCommitter:
         `added` is this broker's addition of the partition to the transaction (KIP-890), and the
         batch is not sent until that has succeeded. It is None if this broker adds nothing.
 
-        If the producer must have sent an earlier batch, this batch is made *strict*: the
-        coordinator accepts it only if it continues the producer's sequence.
+        If the producer must have sent an earlier batch, the coordinator may accept this one only if
+        it continues the producer's sequence. `has_predecessor` asks for that check, so it is set
+        even if no earlier batch is pending here. `is_strict` then turns a refusal into a sequence
+        error for the client.
         """
         pending.transactional_id, pending.added = pending.options.transactional_id, added
         sequence = pending.sequence
         # With KIP-890, each transaction has its own producer epoch, and starts at sequence 0.
         first_sequence = 0
         if added is None:
-            # Otherwise the batch must not skip an earlier one that was refused as unverified.
+            # Without KIP-890, it must not skip an earlier batch that was refused as unverified.
             first_sequence = self._first_unverified_sequences.get(pending.producer, sequence)
         if sequence > first_sequence and not pending.commit.has_predecessor:
             pending.is_strict = True

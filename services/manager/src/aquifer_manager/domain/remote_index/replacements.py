@@ -1,8 +1,8 @@
 """Cuts local remote indexes at segments that a merge or compaction has replaced, on any manager.
 
-A replaced segment is usually just missing, but a storage service may still have it in its cache,
-with values whose tombstones are gone. A partition's *generation* in metadata changes with each
-replacement, and its *version* with any change.
+A stale entry usually leads to a missing segment. But a storage service may still have that segment
+in its cache, and serving it could bring back keys that were deleted. A partition's *generation* in
+metadata changes with each replacement, and its *version* with any change.
 """
 
 from collections.abc import Sequence
@@ -65,9 +65,10 @@ def _is_deleted(partition: IndexedPartition, summary: PartitionSummary) -> bool:
 
 
 async def cut_replaced(metadata: RemoteLogMetadataManager, partition: IndexedPartition) -> None:
-    """Cuts a partition's index at the first entry that a rewritten segment has replaced.
+    """Removes the first index entry whose segment was replaced, and all entries after it.
 
-    A segment is rewritten if its generation is not 0.
+    The next update of the index adds the current segments from there. A segment that a merge or
+    compaction has written has a nonzero `generation` of its own.
     """
     async with closing(listed_segments(metadata, partition.topic_id_partition)) as listing:
         rewritten = [
