@@ -255,7 +255,8 @@ BUGS = (
         new="for e in restore.gaps if not request.failures]",
         rule=1,
         scenario=(
-            "kafka/kafka_tiered+kafka_tiered+kafka_tiered+kafka_tiered/kafka_lose_segment,kafka_delete_all_records,kafka_restore"
+            "kafka/kafka_tiered+kafka_tiered+kafka_tiered+kafka_tiered/"
+            "kafka_lose_segment,kafka_delete_all_records,-,-,-,kafka_restore"
         ),
     ),
     Bug(
@@ -602,7 +603,10 @@ BUGS = (
         old="stored[position] <= row[position]",
         new="stored[position] >= row[position]",
         rule=2,
-        scenario="disks/with_running_group+with_running_group+with_running_group/delete_topic,rebuild_with_late_mirror",
+        scenario=(
+            "disks/with_running_group+with_running_group+with_running_group/"
+            "produce,delete_topic,rebuild_with_late_mirror"
+        ),
     ),
     Bug(
         name="rebuild-leaves-holes",
