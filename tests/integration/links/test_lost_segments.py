@@ -172,13 +172,20 @@ async def test_nothing_advises_to_delete_a_copy_whose_source_is_gone(linked_pair
 
 
 @each_segment
-async def test_a_forced_promotion_keeps_the_rest_and_uses_no_offset_again(linked_pair, lost):
-    pair, target = linked_pair, linked_pair.target
+async def test_a_forced_promotion_keeps_the_rest_and_uses_no_offset_again(
+    linked_pair, lost, monkeypatch
+):
+    pair, target, accept = linked_pair, linked_pair.target, TopicLosses.accept
+
+    async def accept_late(losses, removed):
+        # The log start has time to rise past a lost first segment.
+        await pair.ours().until_offset(EARLIEST, 0 if lost else 1)
+        await accept(losses, removed)
+
+    monkeypatch.setattr(TopicLosses, "accept", accept_late)
     await copy_in_three_segments(pair)
     await pair.source.stop(1)
     await lose_and_accept(target, lost)
-    log = target.nodes[1].services.partitions.get("t", 0).log
-    await eventually(lambda: log.log_start_offset == (0 if lost else 1))
     await target.stop_all()
     await target.start(1)
 

@@ -20,9 +20,9 @@ COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
 
 @pytest.fixture(autouse=True)
 def _undoable_deletions(monkeypatch):
-    def settings(dsn, plain=fixture.metadata_settings):
+    def settings(dsn, plain=fixture.metadata_settings, **options):
         remote_log = plain(dsn).remote_log.model_copy(update={"undelete_grace_s": 3600})
-        return plain(dsn).model_copy(update={"remote_log": remote_log})
+        return plain(dsn, **options).model_copy(update={"remote_log": remote_log})
 
     monkeypatch.setattr(fixture, "metadata_settings", settings)
 
