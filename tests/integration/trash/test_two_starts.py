@@ -265,11 +265,15 @@ async def test_disabling_tiering_says_that_untiered_records_leave_the_trash(clus
 
 
 @pytest.mark.wide
+@pytest.mark.parametrize("restored_earlier", [0, 2])
 @pytest.mark.parametrize("late", ["", "retention_time", "retention_time below_log_start"])
 async def test_a_restore_of_one_reason_leaves_the_other_records_restorable(
-    cluster, monkeypatch, late
+    cluster, monkeypatch, late, restored_earlier
 ):
-    """The segments of the `late` reasons reach the trash just after the command has listed it."""
+    """The segments of the `late` reasons reach the trash just after the command has listed it.
+
+    An earlier restore into a topic of the same name has taken `restored_earlier` records.
+    """
     read_trash = requests.read_trash
 
     async def read_too_early(*args):
@@ -280,19 +284,23 @@ async def test_a_restore_of_one_reason_leaves_the_other_records_restorable(
 
     await cluster.create("coordinated")
     await cluster.tier("coordinated")
+    if restored_earlier:
+        await cluster.delete_records("coordinated", restored_earlier)
+        await cluster.json("aquifer trash restore coordinated --as newer")
+        await cluster.json("aquifer topics delete newer --yes")
     await cluster.json("aquifer topics alter coordinated --set retention.ms=1 --yes")
     await cluster.json("aquifer partitions run-task coordinated 0 expiration")
-    await cluster.until_trashed("coordinated", 10)
+    await cluster.until_trashed("coordinated", 10 - restored_earlier)
     await cluster.json("aquifer topics alter coordinated --set retention.ms=-1")
     await cluster.tier("coordinated")
     await cluster.delete_records("coordinated", 15)
-    await cluster.until_trashed("coordinated", 15)
+    await cluster.until_trashed("coordinated", 15 - restored_earlier)
     monkeypatch.setattr(requests, "read_trash", read_too_early)
 
     await cluster.json("aquifer trash restore coordinated --as newer --reason below_log_start")
     await cluster.json("aquifer trash restore coordinated --as older --reason retention_time")
 
-    await cluster.assert_serves("older", range(10))
+    await cluster.assert_serves("older", range(restored_earlier, 10))
     await cluster.assert_serves("newer", range(10, 15))
 
 

@@ -91,23 +91,24 @@ async def restore_records(
         PreconditionError: The services refuse, or no segment has reached the trash yet.
         UnavailableError: The request makes no progress.
     """
-    metadata, trash, in_transit = session.metadata, await read_trash(session, name), None
+    metadata, trash = session.metadata, await read_trash(session, name)
     all_requests = await list_requests(metadata, name, with_finished=True)
     earlier_requests = [
         e for e in all_requests if e.restore.name == new_name and topic_id in (None, e.topic_id)
     ]
     rows = _choose(trash, name, topic_id, reasons)
-    if (reasons or not rows) and not earlier_requests:
-        # The wanted segments, or those of other reasons, may still be on their way to the trash.
-        # `in_transit` describes the segments that have not arrived by the end of the wait.
-        in_transit = await await_arrivals(metadata, name, topic_id)
-        trash = await read_trash(session, name)
-        rows = _choose(trash, name, topic_id, reasons)
     # A repeated call follows the earlier request if that is still running, or if it has succeeded
     # and left nothing more to restore.
     for each in earlier_requests:
         if not each.is_finished or (not rows and await _is_served(metadata, each.restore)):
             return (await follow(session, [each], progress))[0]
+    in_transit = None
+    if reasons or not rows:
+        # The wanted segments, or those of other reasons, may still be on their way to the trash.
+        # `in_transit` describes the segments that have not arrived by the end of the wait.
+        in_transit = await await_arrivals(metadata, name, topic_id)
+        trash = await read_trash(session, name)
+        rows = _choose(trash, name, topic_id, reasons)
     # An earlier restore may have taken segments and then failed. Its target topic is then still
     # listed in the trash, with the source's id in `restored_from`.
     pages = await metadata.list_trashed_topics()
