@@ -32,6 +32,7 @@ logger.info("value", value=text, word="a\\x1bb", plain="é注")
 logger.info(text, **{{text: [{{text: text, (1, 2): Raw()}}]}}, raw=Raw())
 logger.info("huge", value="x" * 10**6, many=["y" * 1000] * 10**4, after=1)
 logger.info("url", error="cannot reach https://alice:Tr0ub4dor@localhost:9000")
+logger.info("cut", error="x" * 4074 + " https://alice:Tr0ub4dor@localhost:9000")
 logging.getLogger("library").warning("saw %s", text, extra={{"more": text}})
 warnings.warn(text)
 for _ in range(100):
@@ -85,6 +86,11 @@ def test_huge_values_are_cut(log):
 
 def test_passwords_of_urls_are_hidden(log):
     assert having(log, "https://alice:[hidden]@localhost:9000")
+
+
+def test_a_password_is_hidden_where_its_value_is_cut(log):
+    assert having(log, "https://alice:[hidden]...[17 more characters]")
+    assert not having(log, "Tr0")
 
 
 def test_lines_that_a_client_provokes_are_limited(log):

@@ -4,8 +4,9 @@ import re
 from typing import Final
 
 from aquifer_core.bounds.text import QUOTED_SETTING
+from aquifer_core.text.escaping import shortened
 
-__all__ = ["HIDDEN", "quotable", "without_url_passwords"]
+__all__ = ["HIDDEN", "quotable", "shortened_without_url_passwords", "without_url_passwords"]
 
 HIDDEN: Final = "[hidden]"
 
@@ -27,6 +28,19 @@ _KEY_OR_TOKEN: Final = re.compile(
 def without_url_passwords(text: str) -> str:
     """Hides the password of every `scheme://user:password@host` in a text."""
     return _URL_PASSWORD.sub(rf"\1{HIDDEN}@", text) if "@" in text else text
+
+
+def shortened_without_url_passwords(text: str, most: int) -> str:
+    """Shortens a text to about `most` characters, and hides the URL passwords in what is kept.
+
+    Only the kept part is searched, so a long text costs no more than a short one.
+    """
+    if len(text) <= most:
+        return without_url_passwords(text)
+    # The cut may fall inside a password. The added `@` stands for the one that was cut off.
+    kept = without_url_passwords(f"{text[:most]}@").removesuffix("@")
+    note = shortened(text, most)[most:]
+    return kept + note
 
 
 def quotable(value: str) -> str:

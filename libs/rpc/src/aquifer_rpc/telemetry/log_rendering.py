@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import structlog
 from aquifer_core.bounds.text import LOG_COLLECTION, LOG_VALUE
-from aquifer_core.text.escaping import escaped, escaped_lines, shortened
-from aquifer_core.text.redaction import without_url_passwords
+from aquifer_core.text.escaping import escaped, escaped_lines
+from aquifer_core.text.redaction import shortened_without_url_passwords
 from structlog.typing import EventDict, ExcInfo, Processor
 
 from aquifer_rpc.settings import LogFormat
@@ -101,7 +101,7 @@ def _bounded_map(values: Mapping[Any, Any], room: int, depth: int) -> tuple[Any,
 
 
 def _cut(text: str) -> str:
-    text = without_url_passwords(shortened(text, LOG_VALUE.most))
+    text = shortened_without_url_passwords(text, LOG_VALUE.most)
     # Strict JSON parsers reject a lone surrogate, even when it is escaped.
     return text if text.isascii() else text.encode(errors="backslashreplace").decode()
 
