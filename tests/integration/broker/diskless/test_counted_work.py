@@ -193,6 +193,11 @@ async def test_the_roll_of_a_small_segment(cluster, work):
                 return (await own.produce(batch, partition=partition)).base_offset
 
         await roll_all()  # A partition's first segment costs more.
-        seconds = await measured(work, roll_all)
+        # So does its first retention check, which records the log start. That check comes at a
+        # fixed time, so it can fall into any round, or span two.
+        for _ in range(3):
+            seconds = await measured(work, roll_all)
+            if not work["rpc", "UpdateEarliestLogOffset"]:
+                break
     assert work["rpc", "CopySegment"] >= ROLLS
     check(work, seconds, ROLLS, sql=7, rpc=12, put=2)
