@@ -1,5 +1,6 @@
 """A copy is neither deleted nor continued unless its source is known to have the same records."""
 
+import dataclasses
 import shutil
 
 import psycopg
@@ -8,6 +9,7 @@ from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_batch import iter_batches, rebuild_batch
 from aquifer_manager.adapters.links.source import Login, Source
+from aquifer_metadata.adapters.postgres.links import store as link_store
 from confluent_kafka import Producer
 from fixtures.clients.kafka_clients import CLIENT_DEADLINE_S, in_thread
 from fixtures.clients.wire_transactions import WireProducer, read_committed
@@ -190,3 +192,23 @@ async def test_offsets_from_a_leader_of_another_cluster_do_not_count(linked_pair
         assert "is of cluster" in str((await source.logs([misled]))[misled])
     finally:
         await source.close()
+
+
+async def test_a_link_replaces_its_stand_in_at_the_limit_of_links(linked_pair, monkeypatch):
+    pair, target = linked_pair, linked_pair.target
+    monkeypatch.setattr(link_store, "LINKS", dataclasses.replace(link_store.LINKS, most=1))
+    await pair.create()
+    await pair.write(b"0")
+    await pair.link()
+    await pair.until_copied(1)
+    await target.json(DELETE)
+    await target.json("aquifer trash restore t")
+    async with target.session() as session:
+        await session.metadata.put_link(link=pb.Link(name="old"), without_source=True)
+
+    await target.run(f"aquifer link create old --source {pair.source.bootstrap} --delay 0s")
+
+    await pair.write(b"1")
+    await pair.until_copied(2)
+    with pytest.raises(AquiferError, match="Delete one"):
+        await target.json(f"aquifer link create other --source {pair.source.bootstrap} --topics u")

@@ -112,7 +112,7 @@ class SqlLinkStore:
             await check_may_link(connection)
             if new.source_cluster_id == changes.cluster_id:
                 raise InvalidRequestError("--source leads to this cluster; name the one to copy")
-            LINKS.check(len(names) + 1)
+            LINKS.check(len(names | {new.name}))
             await rows.save_link(connection, pb.StoredLink(link=new, sealed_properties=sealed))
             # The link starts with no manager, no report and no request for a promotion.
             await connection.execute(delete(link_run).filter_by(name=new.name))
