@@ -305,6 +305,24 @@ async def test_a_restore_of_one_reason_leaves_the_other_records_restorable(
 
 
 @pytest.mark.wide
+@pytest.mark.parametrize("other", ["--reason retention_time", ""])
+async def test_a_restore_is_not_passed_off_as_one_of_other_reasons(cluster, other):
+    await cluster.create("coordinated")
+    await cluster.tier("coordinated")
+    await cluster.delete_records("coordinated", 10)
+    await cluster.until_trashed("coordinated", 10)
+    restore = "aquifer trash restore coordinated --as back"
+    first = await cluster.json(f"{restore} --reason below_log_start")
+
+    refused = await cluster.run(f"{restore} {other}")
+
+    assert refused.code == 1
+    assert "a restore with --reason below_log_start" in " ".join(refused.err.split())
+    repeated = await cluster.json(f"{restore} --reason below_log_start")
+    assert repeated["topic_id"] == first["topic_id"]
+
+
+@pytest.mark.wide
 @pytest.mark.parametrize("end", [17, 20], ids=["in place", "in the store's trash"])
 async def test_a_final_deletion_between_two_others_does_not_return(cluster, end):
     await cluster.create("tiered")

@@ -124,7 +124,7 @@ async def restore(
         # This topic is the target of an unfinished `restore --as`, so that restore is continued.
         # `restored_from` is the id of the topic whose deleted records it was getting.
         source_topic = (await _topic_names_by_id(session)).get(deleted.restored_from, topic)
-        return await _restore_records(session, source_topic, deleted.restored_from, topic, [])
+        return await _restore_records(session, source_topic, deleted.restored_from, topic, None)
     # Ask first if the topic would be copied to a broker that has no room for it, or a failed disk.
     confirm_loss(deleted_topic.crowding_text(snapshot, deleted), yes=yes)
     live_namesakes = [live for live in snapshot.topics if live.name == topic]
@@ -302,12 +302,16 @@ async def _with_restore_audit(
 
 
 async def _restore_records(
-    session: Session, topic: str, topic_id: str | None, new_name: str, reasons: list[TrashReason]
+    session: Session,
+    topic: str,
+    topic_id: str | None,
+    new_name: str,
+    reasons: list[TrashReason] | None,
 ) -> Report:
     """Restores a topic's deleted records as a new topic `new_name`, and reports each partition.
 
-    `reasons`, if not empty, selects the segments by why they were deleted. On broker nodes, the new
-    topic is audited. Records of Apache Kafka are served only by its read replicas.
+    `reasons` selects segments as in `requests.restore_records`. On broker nodes, the new topic is
+    audited. Records of Apache Kafka are served only by its read replicas.
     """
     with stages() as progress:
         request = await requests.restore_records(

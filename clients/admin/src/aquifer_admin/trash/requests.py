@@ -77,18 +77,20 @@ async def restore_records(
     topic_id: str | None,
     *,
     new_name: str,
-    reasons: Collection[str] = (),
+    reasons: Collection[str] | None,
     progress: Progress = unobserved,
 ) -> TrashRequest:
     """Restores a topic's deleted records into the new topic `new_name`; returns the ended request.
 
-    A repeated call waits for the earlier request, or continues it. `reasons` limits the restore to
-    the records that were deleted for those reasons.
+    A repeated call waits for the earlier request, or continues it. `reasons`, if not empty, limits
+    the restore to the records that were deleted for those reasons. None sets no limit either, but
+    also accepts an earlier request that had one.
 
     Raises:
         RemoteResourceNotFoundError: The trash has no such records.
         InvalidRequestError: Several topics of the name have such records.
-        PreconditionError: The services refuse, or no segment has reached the trash yet.
+        PreconditionError: The services refuse, no segment has reached the trash yet, or `new_name`
+            belongs to a restore with other reasons.
         UnavailableError: The request makes no progress.
     """
     metadata, trash = session.metadata, await read_trash(session, name)
@@ -101,6 +103,8 @@ async def restore_records(
     # and left nothing more to restore.
     for each in earlier_requests:
         if not each.is_finished or (not rows and await _is_served(metadata, each.restore)):
+            if reasons is not None:
+                _check_same_reasons(each.restore, reasons)
             return (await follow(session, [each], progress))[0]
     in_transit = None
     if reasons or not rows:
@@ -280,6 +284,16 @@ async def _submit(session: Session, requests: Sequence[TrashRequest]) -> list[Tr
     return [answer.request for answer in await in_parallel(calls)]
 
 
+def _check_same_reasons(earlier: Restore, reasons: Collection[str]) -> None:
+    """Refuses to pass off an earlier restore as the result of one that asks for other records."""
+    if set(earlier.reasons) != set(reasons):
+        options = " ".join(f"--reason {each}" for each in earlier.reasons) or "no --reason"
+        raise PreconditionError(
+            f"{earlier.name!r} is the target of a restore with {options}; "
+            "give the same options to follow that restore, or choose another name with --as"
+        )
+
+
 async def _is_served(metadata: Metadata, restore: Restore) -> bool:
     """Whether a restore has got its new topic served, and that topic still exists."""
     if restore.target.kafka_cluster_id:
@@ -292,7 +306,7 @@ async def _is_served(metadata: Metadata, restore: Restore) -> bool:
 
 
 def _choose(
-    trash: Trash, name: str, topic_id: str | None, reasons: Collection[str]
+    trash: Trash, name: str, topic_id: str | None, reasons: Collection[str] | None
 ) -> list[DeletedSegments]:
     """Returns the rows of the one topic to restore, among those that match the id and reasons.
 
