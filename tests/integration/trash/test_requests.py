@@ -167,6 +167,23 @@ async def test_an_unfinished_restore_refuses_a_rival(cluster, monkeypatch, rival
     await cluster.assert_serves("back", range(15))
 
 
+async def test_the_refusal_of_a_rival_names_a_command_that_follows_the_restore(
+    cluster, monkeypatch
+):
+    has_come, may_pass = hold(monkeypatch, work._Restoring, "run")
+    await submit_only(cluster, monkeypatch, f"{RESTORE} --reason below_log_start")
+    await has_come.wait()
+    with pytest.raises(PreconditionError, match="a restore with --reason below_log_start"):
+        await cluster.json(RESTORE)
+
+    with pytest.raises(PreconditionError, match="wait for that with") as refusal:
+        await cluster.json("aquifer trash restore tiered --as other")
+
+    may_pass.set()
+    await cluster.json(refusal.value.message.split("`")[1])
+    await cluster.assert_serves("back", range(15))
+
+
 async def test_a_restore_whose_name_was_taken_meanwhile_can_be_completed(cluster, monkeypatch):
     has_come, may_pass = hold(monkeypatch, work._Restoring, "_record")
     restoring = asyncio.create_task(cluster.json(RESTORE, exit_code=1))

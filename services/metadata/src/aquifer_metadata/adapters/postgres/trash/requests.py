@@ -12,7 +12,7 @@ from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, Precondition
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 from aquifer_core.state import RemoteLogSegmentState as State
-from aquifer_core.text.escaping import shell_arguments
+from aquifer_core.text.escaping import shell_arguments, shell_word
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -85,7 +85,7 @@ ORDER BY 1, 2 LIMIT {_PAGE}
 _OF_TOPIC: Final = "SELECT request FROM trash_request WHERE topic_id = :topic_id"
 _READ: Final = text(f"{_OF_TOPIC} AND new_name = :new_name FOR UPDATE")
 _RIVAL: Final = text("""
-SELECT topic, new_name FROM trash_request
+SELECT request FROM trash_request
 WHERE is_open AND new_name <> '' AND (topic_id = :topic_id) <> (new_name = :new_name)
 """)
 _SAVE: Final = text(f"""
@@ -165,13 +165,8 @@ class SqlTrashRequests:
             await change_log.begin(connection)  # Takes the cluster's lock.
             await check_not_recovering(connection)
             await check_topics_writable(connection)
-            if rival := (await connection.execute(_RIVAL, _key(given))).first():
-                command = shell_arguments(rival.topic, options=f"--as={rival.new_name}")
-                raise PreconditionError(
-                    f"records of {rival.topic!r} are being restored as {rival.new_name!r};"
-                    f" wait for that with `aquifer trash restore {command}`, and repeat",
-                    reason=ErrorReason.NOT_READY,
-                )
+            if rival := await connection.scalar(_RIVAL, _key(given)):
+                raise _wait_for(TrashRequest.FromString(rival))
             # `earlier` is the stored request for this topic and new name. If none is stored, its
             # revision is 0.
             earlier, request = await _read(connection, given), _copy(given)
@@ -257,6 +252,19 @@ class SqlTrashRequests:
 def _key(request: TrashRequest) -> dict[str, Any]:
     topic_id = to_uuid(KafkaUuid.parse(request.topic_id))
     return {"topic_id": topic_id, "new_name": request.restore.name}
+
+
+def _wait_for(rival: TrashRequest) -> PreconditionError:
+    """Returns the refusal that an open restore causes, with the command that follows that restore."""
+    restore = rival.restore
+    options = [f"--as={restore.name}", f"--topic-id={rival.topic_id}"]
+    options += (f"--reason={each}" for each in restore.reasons)
+    command = shell_arguments(rival.topic, options=" ".join(map(shell_word, options)))
+    return PreconditionError(
+        f"records of {rival.topic!r} are being restored as {restore.name!r};"
+        f" wait for that with `aquifer trash restore {command}`, and repeat",
+        reason=ErrorReason.NOT_READY,
+    )
 
 
 def _copy(request: TrashRequest) -> TrashRequest:
