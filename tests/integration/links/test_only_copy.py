@@ -1,5 +1,6 @@
 """A copy is neither deleted nor continued unless its source is known to have the same records."""
 
+import asyncio
 import dataclasses
 import shutil
 
@@ -8,6 +9,7 @@ import pytest
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_batch import iter_batches, rebuild_batch
+from aquifer_manager.adapters.links.runner import LinkRunner
 from aquifer_manager.adapters.links.source import Login, Source
 from aquifer_metadata.adapters.postgres.links import store as link_store
 from confluent_kafka import Producer
@@ -194,6 +196,34 @@ async def test_offsets_from_a_leader_of_another_cluster_do_not_count(linked_pair
         await source.close()
 
 
+async def test_a_report_on_an_earlier_definition_is_dropped(linked_pair, monkeypatch):
+    await linked_pair.create()
+    await linked_pair.link()
+    is_held, may_pass, stored = asyncio.Event(), asyncio.Event(), []
+    sync, store_report = LinkRunner._sync, link_store.SqlLinkStore.store_report
+
+    async def held_sync(runner):
+        if runner._report and not is_held.is_set():
+            runner._report.problem = "of the earlier definition"
+            is_held.set()
+            await may_pass.wait()
+        await sync(runner)
+
+    async def noted(store, run, report):
+        stored.append(report.problem)
+        await store_report(store, run, report)
+
+    monkeypatch.setattr(LinkRunner, "_sync", held_sync)
+    await is_held.wait()
+    monkeypatch.setattr(link_store.SqlLinkStore, "store_report", noted)
+
+    await linked_pair.target.json("aquifer link alter old --rate 1MiB/s")
+    may_pass.set()
+
+    await eventually(lambda: stored)
+    assert stored[0] == ""
+
+
 async def test_a_link_replaces_its_stand_in_at_the_limit_of_links(linked_pair, monkeypatch):
     pair, target = linked_pair, linked_pair.target
     monkeypatch.setattr(link_store, "LINKS", dataclasses.replace(link_store.LINKS, most=1))
@@ -206,7 +236,7 @@ async def test_a_link_replaces_its_stand_in_at_the_limit_of_links(linked_pair, m
     async with target.session() as session:
         await session.metadata.put_link(link=pb.Link(name="old"), without_source=True)
 
-    await target.run(f"aquifer link create old --source {pair.source.bootstrap} --delay 0s")
+    await pair.link()
 
     await pair.write(b"1")
     await pair.until_copied(2)

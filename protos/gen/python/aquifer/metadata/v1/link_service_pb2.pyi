@@ -1061,6 +1061,7 @@ class SyncLinkRequest(_message.Message):
     RUN_FIELD_NUMBER: _builtins.int
     REPORT_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    REPORTED_LINK_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """The `version` of the last response; 0 at first."""
     @_builtins.property
@@ -1071,16 +1072,21 @@ class SyncLinkRequest(_message.Message):
     def report(self) -> Global___LinkReport:
         """Absent if there is nothing new."""
 
+    @_builtins.property
+    def reported_link(self) -> Global___Link:
+        """If set, the definition that `report` describes. The report is dropped if the link has another definition by now."""
+
     def __init__(
         self,
         *,
         run: Global___LinkRun | None = ...,
         report: Global___LinkReport | None = ...,
         version: _builtins.int = ...,
+        reported_link: Global___Link | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["report", b"report", "run", b"run"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["report", b"report", "reported_link", b"reported_link", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["report", b"report", "run", b"run", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["report", b"report", "reported_link", b"reported_link", "run", b"run", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

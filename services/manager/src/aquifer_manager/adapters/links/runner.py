@@ -177,7 +177,7 @@ class LinkRunner:
         """Sends the pending report to the metadata service, and applies the returned state."""
         context = self._context
         state = await context.service.sync_link(
-            run=context.run, report=self._report, version=self._version
+            run=context.run, report=self._report, reported_link=context.link, version=self._version
         )
         if state.HasField("link"):  # It is set only if the cluster metadata has changed.
             await self._apply_metadata(state)

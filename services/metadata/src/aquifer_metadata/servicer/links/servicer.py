@@ -80,10 +80,11 @@ class LinkStore(Protocol):
     async def release(self, owner: str) -> None:
         """Ends an owner's leases."""
 
-    async def sync(
-        self, run: pb.LinkRun, report: pb.LinkReport | None, version: int
-    ) -> pb.SyncLinkResponse:
-        """Stores a report, and reads what the link's manager has to do."""
+    async def read_state(self, run: pb.LinkRun, version: int) -> pb.SyncLinkResponse:
+        """Reads what the link's manager has to do."""
+
+    async def store_report(self, run: pb.LinkRun, report: pb.LinkReport) -> None:
+        """Stores a report, unless its manager has lost the link."""
 
     async def release_open_copies(self) -> None:
         """Marks the open copies as unprotected, so that brokers serve them.
@@ -250,10 +251,16 @@ class LinkServicer(LinkServiceServicer):
         return pb.ClaimLinksResponse(names=await self._store.claim(owner))
 
     async def SyncLink(self, request: pb.SyncLinkRequest, context: object) -> pb.SyncLinkResponse:
-        report = request.report if request.HasField("report") else None
         if not request.version:  # This is the manager's first call.
             await self._store.release_open_copies()
-        return await self._store.sync(_checked(request.run), report, request.version)
+        state = await self._store.read_state(run := _checked(request.run), request.version)
+        # A report arrives one round after it was made. Meanwhile, the link may have been altered,
+        # or replaced by a new link of the same name.
+        can_compare = request.HasField("reported_link") and state.HasField("link")
+        is_outdated = can_compare and request.reported_link != state.link
+        if request.HasField("report") and not is_outdated:
+            await self._store.store_report(run, request.report)
+        return state
 
     async def FollowTopics(
         self, request: pb.FollowTopicsRequest, context: object

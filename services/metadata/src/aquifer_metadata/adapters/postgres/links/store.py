@@ -305,10 +305,8 @@ class SqlLinkStore:
     async def release(self, owner: str) -> None:
         await self._database.execute(update(link_run).filter_by(owner=owner).values(claimed_ms=0))
 
-    async def sync(
-        self, run: pb.LinkRun, report: pb.LinkReport | None, version: int
-    ) -> pb.SyncLinkResponse:
-        """Stores the manager's `report`, if any, and returns what the manager needs to run the link.
+    async def read_state(self, run: pb.LinkRun, version: int) -> pb.SyncLinkResponse:
+        """Returns what the manager needs to run the link.
 
         `version` is the cluster version of the manager's last response, or 0 in its first call. The
         link and its topics are included only if the version has changed, and the stored report only
@@ -346,13 +344,14 @@ class SqlLinkStore:
                 response.report.ParseFromString(await connection.scalar(query) or b"")
             return response
 
-        if report is not None:
-            await self._database.execute(
-                update(link_run)
-                .filter_by(name=run.name, owner=run.owner)
-                .values(report=report.SerializeToString(), reported_ms=_NOW_MS)
-            )
         return await self._database.snapshot(work)
+
+    async def store_report(self, run: pb.LinkRun, report: pb.LinkReport) -> None:
+        await self._database.execute(
+            update(link_run)
+            .filter_by(name=run.name, owner=run.owner)
+            .values(report=report.SerializeToString(), reported_ms=_NOW_MS)
+        )
 
     async def release_open_copies(self) -> None:
         async def work(changes: ClusterTransaction) -> None:
